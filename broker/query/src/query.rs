@@ -1,5 +1,6 @@
 //! Runs a plan in memory over the records of the cluster: a query, or the dry run of a pipeline.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -40,7 +41,7 @@ pub(super) struct Query {
     /// The rows that it has sent.
     changes: u64,
     /// `None` if it reads no topic.
-    place: Option<Place>,
+    place: Option<Arc<Place>>,
     loan: Loan,
     pub(super) delivery: Option<Delivery>,
 }
@@ -66,7 +67,7 @@ pub(super) struct Finished {
     /// The rows that were sent before.
     changes: u64,
     /// The answer is a part of the query's memory.
-    _memory: (Option<Place>, Loan),
+    _memory: (Option<Arc<Place>>, Loan),
 }
 
 impl Query {
@@ -84,8 +85,10 @@ impl Query {
         session.secrets.clone_from(&plan.secrets);
         let is_stream = matches!(mode, Mode::Changes);
         let lookups = found.values_mut().filter_map(|it| it.memory.take()).collect();
-        let place =
-            (!plan.reads.is_empty()).then(|| session.admit(is_stream, lookups)).transpose()?;
+        let place = match session.kept_place.take() {
+            None if !plan.reads.is_empty() => Some(Arc::new(session.admit(is_stream, lookups)?)),
+            kept => kept,
+        };
         let limits = Limits { rows_max, bytes_max: session.query_bytes() };
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         // Unsealed values must not reach the disk.
@@ -139,10 +142,14 @@ impl Query {
         mut start: impl FnMut(&mut Session, &Plan) -> Result<Self, Stop>,
     ) -> Result<Finished, Stop> {
         loop {
-            match start(session, &plan).and_then(|query| query.finish(session)) {
-                Err(Stop::Repeat(fallback)) => plan = plan.fall_back(fallback),
-                finished => return finished,
-            }
+            let started = start(session, &plan);
+            // A start can fail before it takes the place.
+            let kept = session.kept_place.take();
+            let place = started.as_ref().map_or(kept, |query| query.place.clone());
+            let finished = started.and_then(|query| query.finish(session));
+            let Err(Stop::Repeat(fallback)) = finished else { return finished };
+            plan = plan.fall_back(fallback);
+            session.kept_place = place;
         }
     }
 

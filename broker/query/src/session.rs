@@ -98,6 +98,8 @@ pub(super) struct Session {
     sender: mpsc::Sender<Vec<Line>>,
     unsent: Vec<Line>,
     unsent_bytes: usize,
+    /// The place of a query that is about to be repeated, which need not wait for admission again.
+    pub(super) kept_place: Option<Arc<Place>>,
     /// The topics that it has read.
     topics: Vec<String>,
     /// The secrets that its latest query uses.
@@ -134,6 +136,7 @@ impl Session {
             sender,
             unsent: Vec::new(),
             unsent_bytes: 0,
+            kept_place: None,
             topics: Vec::new(),
             secrets: Vec::new(),
             rejected_schemas: BTreeSet::new(),

@@ -52,7 +52,7 @@ pub struct Plan {
     /// The subjects whose schemas it was bound with, and their ids.
     pub schemas: BTreeMap<String, u32>,
     /// A subject, and the schema that the statement defines for it. Such a plan can only be tried: register
-    /// the schema, and bind the statement again as a [stored](Catalog::is_stored) one.
+    /// the schema, and bind the statement again as a [stored](crate::StatementOrigin::is_stored) one.
     pub new_schema: Option<(String, Arc<Schema>)>,
     /// The workers whose responses it needs, each once. For a push, see [`Writes::worker`].
     pub calls: Vec<Name>,

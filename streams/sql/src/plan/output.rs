@@ -86,8 +86,9 @@ impl Binder<'_> {
         }
         self.check_lookups()?;
         self.check_keys()?;
-        // Such a query may have to be repeated, which must not repeat a call.
-        let combines_groups = self.ends && self.uses.calls.is_empty();
+        // Such a query may have to be repeated, which must not repeat a call or a row.
+        let sends_early = output.table.is_none() && rows.node.bypasses_windows();
+        let combines_groups = self.ends && self.uses.calls.is_empty() && !sends_early;
         let Self { columns, options, is_timed, reads, uses, fields, rules, .. } = self;
         let tree = Tree {
             root: rows.node,

@@ -213,8 +213,8 @@ impl Results {
         self.count >= self.limit && self.choice == Choice::First || self.limit == 0
     }
 
-    /// Fails if the query must be repeated. Only a union of a stream and windows can have returned rows by
-    /// then, and it continues.
+    /// Fails if the query must be repeated. Once it has returned rows, its groups are complete, and their
+    /// order has had no effect.
     pub(super) fn check_order(&self) -> Result<(), RunError> {
         let is_needed = self.needs_order.load(Ordering::Relaxed);
         if is_needed && !self.has_returned_rows() {

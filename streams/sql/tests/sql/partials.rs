@@ -192,3 +192,12 @@ fn intermediate_result_that_only_partial_states_have_does_not_fail() {
         outcome(&cluster, "SELECT n * 0 AS k, 6 / sum(n) AS q FROM t GROUP BY k");
     assert_eq!((rows.len(), rejected), (1, 0));
 }
+
+#[test]
+fn query_that_sends_rows_before_its_windows_close_has_no_partial_states() {
+    let cluster = cluster(&mut ChaCha8Rng::seed_from_u64(0), 3, false);
+    let windows =
+        "SELECT min(mixed) AS n FROM TUMBLE(t, _time, INTERVAL '1 minute') GROUP BY window_start";
+    let texts = [windows.to_owned(), format!("{windows} UNION ALL SELECT id FROM t")];
+    assert_eq!(texts.map(|text| outcome(&cluster, &text).2), [true, false]);
+}

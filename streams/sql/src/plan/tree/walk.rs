@@ -4,7 +4,7 @@ use vltava_streams::weighted::planted;
 
 use super::special::{KeyedWorker, Recognizer, Special, StreamOver};
 use super::weighted::{TableChanges, TableJoinKind, TableSource, Upserts, Weighted};
-use super::{Aggregation, Column, Node, Op, Slot, Slots, Source, Store, Top};
+use super::{Aggregation, Column, JoinMethod, Node, Op, Slot, Slots, Source, Store, Top};
 use crate::expr::Program;
 
 impl Node {
@@ -29,6 +29,21 @@ impl Node {
             _ => false,
         };
         is_derived && passes && self.inputs().into_iter().all(|it| it.only_grows(is_derived))
+    }
+
+    /// Whether a stream has windows, and also rows that do not wait for them.
+    pub(crate) fn bypasses_windows(&self) -> bool {
+        fn is_eager(node: &Node) -> bool {
+            match &*node.source {
+                Source::Scan { .. } => true,
+                Source::Aggregation(_) => false,
+                Source::Join(join) if matches!(join.method, JoinMethod::Lookup { .. }) => {
+                    is_eager(&join.left.node)
+                }
+                _ => node.inputs().into_iter().any(is_eager),
+            }
+        }
+        self.waits() && is_eager(self)
     }
 
     pub(crate) fn inputs(&self) -> Vec<&Self> {
