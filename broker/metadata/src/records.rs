@@ -252,6 +252,9 @@ impl MetadataRecord {
     )]
     pub fn since(&self) -> ClusterVersion {
         let of_fields = match self {
+            Self::Statement { name: _, state: Some(state) } if state.dialect >= 3 => {
+                ClusterVersion::V7
+            }
             Self::Statement { name: _, state: Some(state) }
                 if state.is_charged
                     || !(state.uses.tables.is_empty() && state.uses.samples.is_empty()) =>

@@ -77,6 +77,10 @@ pub struct Uses {
     /// over tables has them, because it can always be rebuilt. Since cluster version 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_layout: Option<(TopicId, usize)>,
+    /// Whether that table is a materialized view. It has the name of the statement, which owns it. Since
+    /// cluster version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_view: bool,
     /// It also writes to any topic whose name starts with this.
     pub prefix: Option<String>,
     pub secrets: BTreeSet<String>,

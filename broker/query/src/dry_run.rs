@@ -10,7 +10,7 @@ use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
 use vltava_sql::{
-    Catalog, DIALECT, DatabaseTable, Declaration, Plan, Sample, Shape, StatementOrigin, TopicInfo,
+    Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, StatementOrigin, TopicInfo,
 };
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
@@ -30,7 +30,7 @@ pub(super) struct Topics {
     tables: BTreeMap<String, Declaration>,
     /// The columns of the index that `CREATE INDEX` is checking. Its query reads no other table.
     pub(super) to_index: Option<Vec<String>>,
-    /// The dialect of the statement that is being bound. A query always has the newest.
+    /// The dialect of the statement that is being bound.
     pub(super) dialect: u16,
     /// The topics whose samples the current statement has asked for, and those that were found.
     pub(super) wanted: RefCell<BTreeSet<String>>,
@@ -57,11 +57,11 @@ impl Topics {
         let (results, tables, wanted, samples, wanted_shapes, shapes, settings) =
             Default::default();
         Self {
+            dialect: cluster.origin().dialect,
             cluster,
             results,
             bytes: 0,
             to_index: None,
-            dialect: DIALECT,
             tables,
             wanted,
             samples,

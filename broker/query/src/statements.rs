@@ -15,9 +15,7 @@ use vltava_protocol::ids::Offset;
 use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement, TableName};
 use vltava_sql::response::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
-use vltava_sql::{
-    Catalog, DIALECT, Declaration, FIRST_DIALECT, Input, Plan, Span, SqlError, SqlState,
-};
+use vltava_sql::{Catalog, Declaration, FIRST_DIALECT, Input, Plan, Span, SqlError, SqlState};
 use vltava_statements::{Created, StatementError};
 use vltava_streams::{PipelineReport, PipelineStatus};
 
@@ -199,9 +197,9 @@ impl<'a> Runner<'a> {
         // The first dialect would accept these, but release 1.0 has neither.
         let is_new = |plan: &Plan| plan.names_types().is_some() || !plan.tables().is_empty();
         if !plan.as_ref().is_ok_and(is_new) {
-            self.topics.dialect = FIRST_DIALECT;
+            let selected = std::mem::replace(&mut self.topics.dialect, FIRST_DIALECT);
             let first = self.try_bind(&|topics| Plan::of_pipeline(create, topics));
-            self.topics.dialect = DIALECT;
+            self.topics.dialect = selected;
             if let Ok(first) = first?
                 && !is_new(&first)
             {

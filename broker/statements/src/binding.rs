@@ -30,6 +30,7 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
         writes: topics.chain(&writes.others).cloned().collect(),
         table: writes.topic.clone().filter(|_| writes.is_table),
         table_layout: None,
+        is_view: writes.is_view,
         prefix: writes.prefix.clone(),
         secrets: plan.secrets.iter().cloned().collect(),
         workers: plan.workers().cloned().collect(),

@@ -14,7 +14,8 @@ use vltava_pipelines::indexes;
 use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::{
-    Catalog, DIALECT, DatabaseTable, Declaration, FIRST_DIALECT, Sample, StatementOrigin, TopicInfo,
+    Catalog, DatabaseTable, Declaration, FIRST_DIALECT, SECOND_DIALECT, Sample, StatementOrigin,
+    TopicInfo,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
@@ -70,8 +71,16 @@ impl SqlAccess<'_> {
             samples: Samples::new(),
             version: None,
             is_stored: false,
-            dialect: DIALECT,
+            dialect: self.dialect(),
         }
+    }
+
+    /// The dialect of queries and new statements. The setting has no effect before cluster version 7.
+    pub fn dialect(self) -> u16 {
+        if self.node().metadata.image().version < ClusterVersion::V7 {
+            return SECOND_DIALECT;
+        }
+        self.0.live_config().sql_dialect as u16
     }
 
     /// The visible topics that a name in SQL can mean: the one with that name, and those declared with it.

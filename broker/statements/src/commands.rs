@@ -29,7 +29,7 @@ use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::peers::messages::StatementRequest;
 use vltava_protocol::record::batch::crc32c;
 use vltava_sql::ast::{CreatePipeline, Name, Target};
-use vltava_sql::{DIALECT, FIRST_DIALECT, Plan, Span, SqlError};
+use vltava_sql::{FIRST_DIALECT, Plan, Span, SqlError};
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest};
 
 use super::SqlAccess;
@@ -127,8 +127,9 @@ impl SqlAccess<'_> {
         self.require(Operation::AlterConfigs, name)?;
         let owner = self.owner_setting();
         let image = node.controller.newest_image().await.map_err(|it| rejected(it, name.span))?;
-        let plan = self.bind_new(create, samples, image.version).await?;
-        let dialect = if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { DIALECT };
+        let selected = self.dialect();
+        let plan = self.bind_new(create, samples, selected, image.version).await?;
+        let dialect = if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { selected };
         let old = image.statements.get(&name.text).filter(|_| create.or_replace);
         let kept = self.in_old_dialect(create, old.filter(|it| it.dialect < dialect), &plan).await;
         let keeps_dialect = kept.is_some();
@@ -272,9 +273,11 @@ impl SqlAccess<'_> {
         self,
         create: &CreatePipeline,
         samples: &Samples,
+        dialect: u16,
         version: ClusterVersion,
     ) -> Result<Plan, StatementError> {
-        let bind = |at| Self::bind_in(self.sql_catalog().for_new(samples.clone(), at), create);
+        let catalog = |at| self.sql_catalog().in_dialect(dialect).for_new(samples.clone(), at);
+        let bind = |at| Self::bind_in(catalog(at), create);
         let plan = match bind(version).await {
             // The rules of release 1.0 reject it with their own advice, which does not mention the upgrade.
             Err(StatementError::Invalid(mut error))
@@ -408,8 +411,11 @@ impl SqlAccess<'_> {
             catalog => catalog.ok(),
         };
         // The stores depend on the dialect in which the new statement will run.
-        let new =
-            if dialect == DIALECT { plan.clone() } else { self.bind(create, dialect).await? };
+        let new = if dialect == self.dialect() {
+            plan.clone()
+        } else {
+            self.bind(create, dialect).await?
+        };
         let stored = old.clone();
         let compared = blocking(move || {
             // The cause may name a topic that the caller may not see.

@@ -118,6 +118,19 @@ pub struct CreatePipeline {
     pub words: String,
     /// The first place with syntax that dialect 1 does not have.
     pub new_syntax: Option<Span>,
+    /// For a materialized view, whose name is also that of the pipeline and of the target.
+    pub view: Option<MaterializedView>,
+}
+
+/// `CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name [(columns)] [WITH (…)] AS query [WITH NO
+/// DATA]`. This has the parts that a [`CreatePipeline`] lacks.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MaterializedView {
+    pub if_not_exists: bool,
+    /// The names of its first columns.
+    pub columns: Vec<Name>,
+    /// Whether `CREATE` returns before the view is filled.
+    pub with_no_data: bool,
 }
 
 /// `INSERT INTO table [(columns)] VALUES (…), …`

@@ -11,9 +11,11 @@ use crate::declaration::Declaration;
 
 /// The dialect that release 1.0 runs. Statements get it until the cluster has version 6.
 pub const FIRST_DIALECT: u16 = 1;
-/// The dialect in which new statements are stored. Raise it when the plan or the meaning of an existing
+/// The dialect of release 1.1.
+pub const SECOND_DIALECT: u16 = 2;
+/// The newest dialect, which needs cluster version 7. Raise it when the plan or the meaning of an existing
 /// statement changes.
-pub const DIALECT: u16 = 2;
+pub const DIALECT: u16 = 3;
 
 /// The start of the error of a [`Catalog`] for a secret that the author may not use.
 pub const SECRET_DENIED: &str = "not authorized";
@@ -102,8 +104,8 @@ pub struct StatementOrigin {
 }
 
 impl StatementOrigin {
-    /// A new statement in a finalized cluster.
-    pub const NEW: Self = Self { dialect: DIALECT, is_stored: false, is_finalized: true };
+    /// A new statement in a finalized cluster, with the default of the setting `sql.dialect`.
+    pub const NEW: Self = Self { dialect: SECOND_DIALECT, is_stored: false, is_finalized: true };
 }
 
 /// The names in the records of a topic that has no schema.

@@ -88,6 +88,8 @@ pub struct Writes {
     pub prefix: Option<String>,
     /// Whether the result is a table: a record replaces the previous one with its key, and a null deletes it.
     pub is_table: bool,
+    /// Whether that table is a materialized view.
+    pub is_view: bool,
     /// The topic for records that fail: the option `errors`, or `<pipeline>.errors`.
     pub errors: String,
     /// The topic for late records, if it is not `errors`.
@@ -129,7 +131,8 @@ impl Plan {
         };
         let plan =
             Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)?;
-        Ok(Self { words: create.words.clone(), ..plan })
+        let writes = Writes { is_view: create.view.is_some(), ..plan.writes };
+        Ok(Self { words: create.words.clone(), writes, ..plan })
     }
 
     /// Binds a query. `now` is the value of `now()`. Its topology writes to [`QUERY_RESULT`] and
@@ -186,6 +189,7 @@ impl Plan {
             worker: tree.uses.push.as_ref().map(|(worker, _)| worker.clone()),
             prefix: output.topic.map(|slot| tree.columns[slot].prefix.clone()),
             is_table: output.table.is_some(),
+            is_view: false,
             errors: options.errors.clone(),
             late: options.late.clone().filter(|late| *late != options.errors),
             others: tree.uses.topics.clone(),
@@ -516,7 +520,8 @@ impl Plan {
             lines.extend(self.explain_since(&read.topic));
         }
         lines.extend(self.calls.iter().map(|name| format!("calls the worker {}", name.text)));
-        let Writes { topic, worker, prefix, is_table, errors, late, others } = &self.writes;
+        let Writes { topic, worker, prefix, is_table, is_view: _, errors, late, others } =
+            &self.writes;
         let kind = if *is_table { "table" } else { "stream" };
         let columns = self.columns.join(", ");
         let database =

@@ -3,7 +3,7 @@
 //! A statement is stored as text, with the number of its dialect. The binder and the lowering never compare
 //! that number, but test named flags. The flags of a released dialect must never change.
 
-use crate::catalog::{Catalog, DIALECT, FIRST_DIALECT, StatementOrigin};
+use crate::catalog::{Catalog, FIRST_DIALECT, SECOND_DIALECT, StatementOrigin};
 
 /// The rules by which a statement is bound and lowered. Dialect 1 has none of these flags.
 #[derive(Clone, Copy)]
@@ -68,13 +68,14 @@ impl Rules {
         Self::of(dialect, if is_finalized { dialect } else { FIRST_DIALECT })
     }
 
-    /// The rules of a query. It is never stored, so it always has the newest language, and the plans that
-    /// change no result.
+    /// The rules of a query. It is never stored, so it never has the language of release 1.0, and it has the
+    /// plans that change no result.
     pub(crate) fn of_query(catalog: &dyn Catalog) -> Self {
+        let dialect = catalog.origin().dialect;
         Self {
             combines_changes: true,
             derives_growth: true,
-            ..Self::of(catalog.origin().dialect, DIALECT)
+            ..Self::of(dialect, dialect.max(SECOND_DIALECT))
         }
     }
 

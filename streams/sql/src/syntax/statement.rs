@@ -4,7 +4,9 @@ use sqlparser::tokenizer::Token;
 
 use super::cursor::{Cursor, Parsed};
 use super::tokens::is_one_of;
-use crate::ast::{CreatePipeline, CreateTable, Expr, Name, Statement, Target, TypeName};
+use crate::ast::{
+    CreatePipeline, CreateTable, Expr, MaterializedView, Name, Statement, Target, TypeName,
+};
 use crate::error::{SqlError, SqlState};
 
 const STATEMENTS: &str = "SELECT, CREATE PIPELINE, DROP PIPELINE, PAUSE PIPELINE, RESUME PIPELINE, EXPLAIN, \
@@ -84,6 +86,10 @@ impl Cursor<'_> {
                 emit_changes: self.eat("EMIT CHANGES"),
             });
         }
+        let replaces_view = self.eat("CREATE OR REPLACE MATERIALIZED VIEW");
+        if replaces_view || self.eat("CREATE MATERIALIZED VIEW") {
+            return self.materialized_view(start, replaces_view).map(Statement::CreatePipeline);
+        }
         let or_replace = self.eat("CREATE OR REPLACE PIPELINE");
         if !or_replace && !self.eat("CREATE PIPELINE") {
             return Err(self.unexpected(expected));
@@ -109,8 +115,35 @@ impl Cursor<'_> {
             text,
             words,
             new_syntax,
+            view: None,
         };
         Ok(Statement::CreatePipeline(create))
+    }
+
+    /// Parses what follows `MATERIALIZED VIEW` in the statement that begins at `start`.
+    fn materialized_view(&mut self, start: usize, or_replace: bool) -> Parsed<CreatePipeline> {
+        let if_not_exists = self.eat("IF NOT EXISTS");
+        let table = self.table_name()?;
+        let columns = self.list_after("(", Self::label)?;
+        if !columns.is_empty() {
+            self.expect(")")?;
+        }
+        let options = self.options()?;
+        self.expect("AS")?;
+        let (query, words) = self.with_words(Self::query)?;
+        let with_no_data = !self.eat("WITH DATA") && self.eat("WITH NO DATA");
+        Ok(CreatePipeline {
+            name: Name { text: table.text.clone(), span: table.span },
+            or_replace,
+            rebuild: false,
+            options,
+            target: Target::Topic(table),
+            query,
+            text: self.text_from(start).to_owned(),
+            words,
+            new_syntax: self.dialect.new_syntax.get(),
+            view: Some(MaterializedView { if_not_exists, columns, with_no_data }),
+        })
     }
 
     fn options(&mut self) -> Parsed<Vec<(Name, Expr)>> {

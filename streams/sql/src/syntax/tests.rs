@@ -77,7 +77,7 @@ fn expressions_have_postgresqls_precedence_and_exact_spans() {
 fn errors_underline_the_word_and_say_what_to_write() {
     for (text, at, help) in [
         ("CREATE STREAM s (a INT)", "CREATE", "not declared"),
-        ("CREATE MATERIALIZED VIEW v AS SELECT 1", "CREATE", "CREATE PIPELINE"),
+        ("CREATE SINK v AS SELECT 1", "CREATE", "CREATE PIPELINE"),
         ("CREATE PIPELINE p AS SELECT * FROM t", "SELECT", "INSERT INTO"),
         ("CREATE PIPELINE p AS INSERT INTO u (a) SELECT 1", "(", "with AS"),
         ("CREATE PIPELINE p AS INSERT INTO u SELECT * FROM t EMIT CHANGES", "EMIT", "needs none"),
