@@ -272,7 +272,7 @@ impl Plan {
         let order =
             "ORDER BY without LIMIT has no effect here, because the rows of a table have no order";
         let order = self.tree.uses.ignores_order.then(|| order.to_owned());
-        order.into_iter().chain(self.tree.uses.other_key.clone()).collect()
+        order.into_iter().chain(self.tree.uses.warnings.clone()).collect()
     }
 
     pub(crate) fn named_fields(&self) -> &NamedFields {

@@ -29,7 +29,7 @@ use aggregate::AGGREGATES;
 pub(crate) use aggregate::{Accumulator, Aggregate, Totals};
 pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted};
 pub(crate) use cast::{Type as CastType, to_bool};
-pub(crate) use compile::{Binding, Scope, compile, constant, no_parameter};
+pub(crate) use compile::{Binding, Scope, compile, constant, misplaced_now, no_parameter};
 pub(crate) use compose::{Comparison, LowerBound, OneOf};
 pub(crate) use functions::{Param, param_of};
 pub(crate) use operators::{add, multiply};

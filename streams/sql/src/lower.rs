@@ -22,6 +22,7 @@ mod pattern;
 mod reader;
 mod shared;
 mod special;
+mod spelling;
 mod top;
 mod totals;
 mod weighted;

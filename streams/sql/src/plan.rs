@@ -6,6 +6,7 @@
 //! Stores and repartition topics are named by what they contain, never by their place in the statement. So
 //! another statement with the same groups finds their state.
 
+mod advice;
 mod conditions;
 mod correlation;
 mod declared;

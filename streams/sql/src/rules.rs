@@ -28,6 +28,8 @@ pub(crate) struct Rules {
     pub(crate) starts_weeks_on_monday: bool,
     /// A table can have a row whose only key is NULL.
     pub(crate) allows_null_key: bool,
+    /// Materialized views are allowed, and so is each query that such a view can have.
+    pub(crate) has_materialized_views: bool,
 
     // The plan: its operators, its stores, and the records that it writes.
     /// A value keeps its union branch, its message and its precision, or is rejected. Otherwise, see
@@ -59,6 +61,8 @@ pub(crate) struct Rules {
     pub(crate) combines_changes: bool,
     /// `min` and `max` keep only one value also after a union or an inner join of streams.
     pub(crate) derives_growth: bool,
+    /// Groups and `DISTINCT` aggregates show the values of a row, and not the normalized ones of their key.
+    pub(crate) keeps_spellings: bool,
 }
 
 impl Rules {
@@ -69,12 +73,13 @@ impl Rules {
     }
 
     /// The rules of a query. It is never stored, so it never has the language of release 1.0, and it has the
-    /// plans that change no result.
+    /// plans that change no result, or only correct one.
     pub(crate) fn of_query(catalog: &dyn Catalog) -> Self {
         let dialect = catalog.origin().dialect;
         Self {
             combines_changes: true,
             derives_growth: true,
+            keeps_spellings: true,
             ..Self::of(dialect, dialect.max(SECOND_DIALECT))
         }
     }
@@ -91,6 +96,7 @@ impl Rules {
             compares_micros: language >= 2,
             starts_weeks_on_monday: language >= 2,
             allows_null_key: language >= 2,
+            has_materialized_views: language >= 3,
 
             preserves_types: plan >= 2,
             distinguishes_quoted_fields: plan >= 2,
@@ -106,6 +112,7 @@ impl Rules {
             stores_chunks: plan >= 2,
             combines_changes: false,
             derives_growth: false,
+            keeps_spellings: plan >= 3,
         }
     }
 }

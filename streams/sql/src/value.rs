@@ -263,6 +263,19 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// Whether reading it back from a [`key`] gives the same representation.
+    #[inline]
+    pub(crate) fn is_normalized(self) -> bool {
+        match self {
+            Self::Number(number) => number.trimmed().scale() == number.scale(),
+            Self::Interval(_) => self.normalized() == self,
+            Self::Json(text) => with_arena(|arena| {
+                jsonb::canonical(Value::Json(text), arena).is_ok_and(|it| it == text)
+            }),
+            _ => true,
+        }
+    }
+
     /// SQL's `<`, `>` and so on: `None` if a value is NULL. Texts compare by their bytes.
     #[inline]
     pub(crate) fn compare(self, other: Value<'_>) -> Result<Option<Ordering>, Failure> {

@@ -385,7 +385,10 @@ impl Compiler<'_> {
         let function = match &expr.kind {
             ExprKind::Path(path) => return self.path(expr, path),
             ExprKind::Call(call) if call.name.text == "current_date" && call.args.is_empty() => {
-                return self.expr(&current_date(call));
+                let is_misplaced = |error: &SqlError| *error == misplaced_now(error.span);
+                let date = self.expr(&current_date(call));
+                return date
+                    .map_err(|it| if is_misplaced(&it) { misplaced_date(it.span) } else { it });
             }
             ExprKind::Call(call) => Some(resolve(call)?),
             _ => None,
@@ -493,8 +496,7 @@ fn resolve(call: &ast::Call) -> Result<&'static Function, SqlError> {
         return error(format!("the aggregate {name} is not allowed here"), help);
     }
     if name == "now" {
-        let help = "write _time, which is the same whenever the record is processed";
-        return error("now() is not allowed in a pipeline".into(), help);
+        return Err(misplaced_now(call.name.span));
     }
     let function = functions::find(&call.name, call.args.len(), AGGREGATES.iter().map(|it| it.0))?;
     if !call.order_by.is_empty() {
@@ -504,6 +506,22 @@ fn resolve(call: &ast::Call) -> Result<&'static Function, SqlError> {
         return error(format!("{name} is not an aggregate"), "remove DISTINCT and FILTER");
     }
     Ok(function)
+}
+
+/// The error for `now()` in a stored statement, anywhere but in a time filter.
+pub(crate) fn misplaced_now(span: Span) -> SqlError {
+    let help = "write WHERE time > now() - INTERVAL '1 hour' to keep recent rows, or _time for the time of a \
+        record; for anything else, use now() in the query that reads the result";
+    SqlError::new(span, "a stored statement can use now() only to keep recent rows", help)
+        .with_state(SqlState::FeatureNotSupported)
+}
+
+/// The same for `current_date`. A date has no zone, so its filter needs one.
+fn misplaced_date(span: Span) -> SqlError {
+    let help = "write WHERE day::timestamp AT TIME ZONE 'UTC' > now() - INTERVAL '7 days' to keep recent \
+        rows; for anything else, use current_date in the query that reads the result";
+    SqlError::new(span, "a stored statement cannot use current_date", help)
+        .with_state(SqlState::FeatureNotSupported)
 }
 
 /// `now()::date`, because the scope knows the time.

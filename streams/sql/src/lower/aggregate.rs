@@ -1,9 +1,10 @@
 //! Groups and their aggregates.
 //!
 //! ```text
-//! state   0xFA | rows i64 | for each aggregate: hash of its text u32 | part
+//! state   0xFA | the spelling of the key, if it has one | rows i64
+//!         | for each aggregate: hash of its text u32 | part
 //!         | with a written key: 0 u32 | part with the typed key
-//! set     for each value: part with its key | how often it is there i64
+//! set     for each value: part with its spelling and its key | how often it is there i64
 //! ```
 //!
 //! Each aggregate finds its part by its hash. So one that is added to a statement starts empty, and the
@@ -27,6 +28,7 @@ use super::bytes::{
 };
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
+use super::spelling::Spelling;
 use super::{Branch, Lowering, Records, checked};
 use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
@@ -60,6 +62,8 @@ struct Call {
     function: Aggregate,
     is_distinct: bool,
     has_set: bool,
+    /// Whether each value in its set keeps its first spelling.
+    keeps_spelling: bool,
     result: Slot,
 }
 
@@ -72,7 +76,9 @@ pub(super) struct Groups {
 }
 
 /// The state of a group.
+#[derive(Default)]
 struct State<'a> {
+    spelling: Spelling<'a>,
     rows: i64,
     all: &'a [u8],
     /// What follows the part that was last found.
@@ -104,7 +110,8 @@ impl Lowering<'_> {
             }
             let id = hash(&text).to_be_bytes();
             let AggregateCall { function, is_distinct, result, .. } = **call;
-            calls.push(Call { id, function, is_distinct, has_set, result });
+            let keeps_spelling = tree.rules.keeps_spellings && function != Aggregate::Count;
+            calls.push(Call { id, function, is_distinct, has_set, keeps_spelling, result });
             texts.push(text);
         }
         let stores_key = input.key.form == KeyForm::Written;
@@ -116,7 +123,8 @@ impl Lowering<'_> {
         self.has_partials |= partials.is_some();
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
         let branches = self.input_branches(input, &format);
-        let encode = checked_inputs(plan, &format, &calls);
+        let encode =
+            checked_inputs(plan, &format, &calls, self.spelled_key(&input.key.slots, needed));
         let combine = |records: Records| match &partials {
             Some(partials) => records.combine(partials.clone()).boxed(),
             None => records,
@@ -146,6 +154,12 @@ impl Lowering<'_> {
         }
         let is_table = window.is_none();
         Branch { is_table, is_settled: is_table, ..self.branch(records, Layout::Groups(groups)) }
+    }
+
+    /// The columns whose [spelling](super::spelling) the rows of a group carry: its whole key, or none.
+    pub(super) fn spelled_key(&self, key: &[Slot], needed: &Slots) -> Vec<Slot> {
+        let is_read = key.iter().any(|slot| needed.contains(slot));
+        if self.tree.rules.keeps_spellings && is_read { key.to_vec() } else { Vec::new() }
     }
 
     /// The updates of windows as a table, whose key ends with the window.
@@ -237,7 +251,12 @@ fn accumulate_with_time(
 }
 
 /// Writes the inputs of the aggregates. One of the wrong type fails here, where its record is still whole.
-fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Encode {
+fn checked_inputs(
+    plan: &Aggregation,
+    format: &RowFormat,
+    calls: &[Call],
+    spelled: Vec<Slot>,
+) -> Encode {
     let functions = calls.iter().map(|call| call.function).zip(format.slots().iter().copied());
     let functions: Vec<_> = functions.filter(|it| it.0 != Aggregate::Count).collect();
     let format = format.clone();
@@ -251,6 +270,7 @@ fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Enc
             function.check(slots[*slot])?;
         }
         let start = out.len();
+        Spelling::write(&spelled, slots, out);
         format.write(slots, out);
         // The operator checks its limits only when it has stored the row in all its windows.
         let bytes = || out.len() - start + keys.iter().map(|key| slots[*key].size()).sum::<usize>();
@@ -278,7 +298,7 @@ impl Aggregates {
                 return Ok(());
             }
             let has_others = rows > i64::from(new.is_some());
-            let (old, new) = (self.inputs(old, arena)?, self.inputs(new, arena)?);
+            let ((_, old), (spelling, new)) = (self.inputs(old, arena)?, self.inputs(new, arena)?);
             // Successive parts that do not change are copied together.
             let (mut parts, mut uncopied) = (arena.buffer(), state.rest);
             for (at, call) in self.calls.iter().enumerate() {
@@ -300,7 +320,12 @@ impl Aggregates {
                     for (value, times) in
                         [(*old, -1), (*new, 1)].into_iter().filter(|it| !it.0.is_null())
                     {
-                        add_to_set(&mut set, value::key(&[value], arena)?, times)?;
+                        let mut entry = arena.buffer();
+                        if call.keeps_spelling {
+                            Spelling::write(&[0], &[value], &mut entry);
+                        }
+                        entry.extend_from_slice(value::key(&[value], arena)?);
+                        add_to_set(&mut set, &entry, times)?;
                     }
                     parts.extend_from_slice(&set);
                 } else {
@@ -309,7 +334,7 @@ impl Aggregates {
                 let length = length_of(Some(&parts[start..]));
                 parts[start - length.len()..start].copy_from_slice(&length);
             }
-            State::begin(rows, out);
+            State::begin(state.spelling.unite(spelling), rows, out);
             out.bytes(&parts);
             out.bytes(&uncopied[..uncopied.len() - state.rest.len()]);
             if self.stores_key {
@@ -321,23 +346,24 @@ impl Aggregates {
         });
     }
 
-    /// An input that a row lacks is NULL: the row is older than its aggregate. So is one that the
-    /// [marks](super::distinct) list as repeated.
+    /// The spelling and the inputs of a row. An input that it lacks is NULL: the row is older than its
+    /// aggregate. So is one that the [marks](super::distinct) list as repeated.
     fn inputs<'a>(
         &self,
         row: Option<&'a [u8]>,
         arena: &'a Arena,
-    ) -> Result<&'a [Value<'a>], Failure> {
-        let Some(row) = row else { return Ok(&[]) };
+    ) -> Result<(Spelling<'a>, &'a [Value<'a>]), Failure> {
+        let Some(row) = row else { return Ok(Default::default()) };
         let inputs = arena.slots(self.input.slots().len());
         let [row, repeated] =
             if row.starts_with(&[PAIR]) { read_pair(Some(row))? } else { [Some(row), None] };
-        self.input.read_some(row.unwrap_or_default(), inputs)?;
+        let (spelling, row) = Spelling::split(row.unwrap_or_default());
+        self.input.read_some(row, inputs)?;
         for at in repeated.unwrap_or_default().as_chunks().0 {
             *inputs.get_mut(usize::from(u16::from_be_bytes(*at))).ok_or_else(damaged)? =
                 Value::Null;
         }
-        Ok(inputs)
+        Ok((spelling, inputs))
     }
 
     fn merge(
@@ -348,7 +374,7 @@ impl Aggregates {
         out: &mut Buffer,
     ) -> Result<(), Failure> {
         let (mut one, mut other) = (State::new(one)?, State::new(other)?);
-        State::begin(one.rows + other.rows, out);
+        State::begin(one.spelling.unite(other.spelling), one.rows + other.rows, out);
         for call in &self.calls {
             let mut first = one.part(call.id)?;
             let mut second = other.part(call.id)?;
@@ -424,7 +450,8 @@ impl Groups {
                     Accumulator::new(call.function).rounding(self.aggregates.rounds);
                 while !part.is_empty() {
                     let mut value = [Value::Null];
-                    read_key(next_in_set(&mut part)?.0, &mut value)?;
+                    let (spelling, key) = Spelling::split(next_in_set(&mut part)?.0);
+                    spelling.read_key(key, &mut value)?;
                     accumulator.add(value[0])?;
                 }
                 slots[call.result] = accumulator.result(arena)?;
@@ -438,7 +465,7 @@ impl Groups {
         if !self.keys.is_empty() {
             let keys = arena.slots(self.keys.len());
             let stored = self.aggregates.stores_key.then(|| state.part(KEY_ID)).transpose()?;
-            read_key(stored.or(record.key).unwrap_or_default(), keys)?;
+            state.spelling.read_key(stored.or(record.key).unwrap_or_default(), keys)?;
             self.keys.iter().zip(keys).for_each(|(slot, key)| slots[*slot] = *key);
         }
         Ok(())
@@ -447,14 +474,15 @@ impl Groups {
 
 impl<'a> State<'a> {
     fn new(state: Option<&'a [u8]>) -> Result<Self, Failure> {
-        let Some(state) = state else { return Ok(Self { rows: 0, all: &[], rest: &[] }) };
-        let rest = state.strip_prefix(&[STATE]).and_then(<[u8]>::split_first_chunk);
-        let (rows, all) = rest.ok_or_else(damaged)?;
-        Ok(Self { rows: i64::from_be_bytes(*rows), all, rest: all })
+        let Some(state) = state else { return Ok(Self::default()) };
+        let (spelling, rest) = Spelling::split(state.strip_prefix(&[STATE]).ok_or_else(damaged)?);
+        let (rows, all) = rest.split_first_chunk().ok_or_else(damaged)?;
+        Ok(Self { spelling, rows: i64::from_be_bytes(*rows), all, rest: all })
     }
 
-    fn begin(rows: i64, out: &mut Buffer) {
+    fn begin(spelling: Spelling<'_>, rows: i64, out: &mut Buffer) {
         out.bytes(&[STATE]);
+        out.bytes(spelling.0);
         out.int64(rows);
     }
 
@@ -506,12 +534,13 @@ fn next_in_set<'a>(set: &mut &'a [u8]) -> Result<(&'a [u8], i64), Failure> {
 }
 
 fn add_to_set(set: &mut Vec<u8>, key: &[u8], times: i64) -> Result<(), Failure> {
+    let (_, value) = Spelling::split(key);
     let mut rest = &set[..];
     let mut count = 0;
     while !rest.is_empty() {
         let start = set.len() - rest.len();
         let (own, before) = next_in_set(&mut rest)?;
-        if own == key {
+        if Spelling::split(own).1 == value {
             let end = set.len() - rest.len();
             if before + times > 0 {
                 set[end - size_of::<i64>()..end].copy_from_slice(&(before + times).to_be_bytes());

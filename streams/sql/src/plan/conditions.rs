@@ -10,7 +10,7 @@ use super::workers::Before;
 use super::{Binder, Rows};
 use crate::ast::{BinaryOperator, Expr, ExprKind, Select};
 use crate::error::{Span, SqlError};
-use crate::expr::{Comparison, Program};
+use crate::expr::{Comparison, Program, children, misplaced_now};
 
 /// One of the conditions that `AND` connects.
 pub(super) struct Condition {
@@ -183,6 +183,9 @@ fn expiry(condition: &Expr) -> Option<(Result<Expr, SqlError>, bool)> {
     };
     let is_now = |expr: &Expr| matches!(&expr.kind, ExprKind::Call(it) if it.name.text == "now" && it.args.is_empty());
     let until = match &limit.kind {
+        ExprKind::Binary(now, Add | Subtract, length) if is_now(now) && has_column(length) => {
+            Err(misplaced_now(now.span))
+        }
         ExprKind::Binary(now, sign @ (Add | Subtract), length) if is_now(now) => {
             let inverse = if *sign == Add { Subtract } else { Add };
             let kind = ExprKind::Binary(time.clone(), inverse, length.clone());
@@ -193,4 +196,8 @@ fn expiry(condition: &Expr) -> Option<(Result<Expr, SqlError>, bool)> {
         _ => return None,
     };
     Some((until, matches!(operator, GreaterOrEqual | LessOrEqual)))
+}
+
+fn has_column(expr: &Expr) -> bool {
+    matches!(expr.kind, ExprKind::Path(_)) || children(expr).into_iter().any(has_column)
 }

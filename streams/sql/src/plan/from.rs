@@ -539,6 +539,27 @@ pub(super) fn check_alias(all: &[Relation], new: &Relation, span: Span) -> Resul
     }
 }
 
+/// Rejects a call in an expression if its function exists only in `FROM`.
+pub(super) fn check_scalar(call: &ast::Call) -> Result<(), SqlError> {
+    let Name { text, span } = &call.name;
+    let (function, bound) = text.rsplit_once('_').unwrap_or((text, ""));
+    let is_window = |name| ["tumble", "hop", "session"].contains(&name);
+    let (message, help) = match FUNCTIONS.iter().find(|it| it.0 == text) {
+        Some((name, usage)) => {
+            let from = if usage.starts_with("FROM") { "" } else { "FROM " };
+            let group = if is_window(name) { ", and GROUP BY window_start" } else { "" };
+            let message = format!("{} is a function of FROM", name.to_uppercase());
+            (message, format!("write {from}{usage}{group}"))
+        }
+        None if is_window(function) && ["start", "end"].contains(&bound) => {
+            let help = format!("write window_{bound}, with {} in FROM", function.to_uppercase());
+            (format!("there is no function {text}"), help)
+        }
+        None => return Ok(()),
+    };
+    Err(SqlError::new(*span, message, help).with_state(SqlState::FeatureNotSupported))
+}
+
 pub(super) fn needs_from(span: Span) -> SqlError {
     SqlError::new(span, "this SELECT has no records to read", "add FROM and a topic")
         .with_state(SqlState::FeatureNotSupported)

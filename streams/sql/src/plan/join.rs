@@ -125,7 +125,8 @@ impl Binder<'_> {
     ) -> Result<Rows, SqlError> {
         if let Some(read) = self.reads[reads.clone()].iter().find(|read| !read.is_table) {
             let message = "the subquery of a stream can read only tables";
-            let help = "read TABLE(topic), or join the two streams within an interval";
+            let help =
+                format!("join the two streams within an interval; {}", self.instead_of_streams());
             return Err(
                 SqlError::new(read.span, message, help).with_state(SqlState::FeatureNotSupported)
             );
@@ -511,8 +512,8 @@ impl<'e> Joining<'e> {
         let Some(distance) = { combined }.find(is_bounded) else {
             let message =
                 "a join of two streams needs a limit in time, or it would keep all records";
-            let help = "add AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes', or join \
-                        with TABLE(…)";
+            let limit = "add AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes'";
+            let help = format!("{limit}; {}", binder.instead_of_streams());
             return Err(SqlError::new(self.span, message, help));
         };
         // In milliseconds, the operator's interval always includes two equal times.

@@ -115,7 +115,8 @@ impl Binder<'_> {
     ) -> Result<(), SqlError> {
         self.check_target(create, output)?;
         self.check_indexed_target(&create.target, output)?;
-        self.uses.other_key = self.other_key(create, output);
+        let warnings = [self.other_key(create, output), self.grouped_lookup(node)];
+        self.uses.warnings.extend(warnings.into_iter().flatten());
         let root = match &*node.source {
             Source::Weighted(Weighted::Source(source)) if output.is_copy => &source.input,
             _ => &*node,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use vltava_schemas::SchemaType;
 
+use super::from::check_scalar;
 use super::group::Group;
 use super::options::dotted;
 use super::originals::TYPE_OF;
@@ -265,6 +266,7 @@ impl Scope for Names<'_, '_> {
         if let ExprKind::Call(call) = &expr.kind {
             self.binder.charge(expr.span, CALL_WORK)?;
             self.check_counts_column(call)?;
+            check_scalar(call)?;
             if call.over.is_some() {
                 return Ok(Some(Binding::Slot(self.window_result(call)?)));
             }

@@ -90,8 +90,8 @@ pub(crate) struct Uses {
     pub(crate) push: Option<(String, Store)>,
     /// Whether it has an `ORDER BY` without an effect.
     pub(crate) ignores_order: bool,
-    /// The warning that the result does not have the declared primary key of its target.
-    pub(crate) other_key: Option<String>,
+    /// The other warnings that need no records.
+    pub(crate) warnings: BTreeSet<String>,
     /// See [`Plan::names_types`](crate::Plan::names_types).
     pub(crate) names_types: Option<Span>,
     /// See [`Plan::schemas`](crate::Plan::schemas).

@@ -29,6 +29,7 @@ mod samples;
 mod scans;
 mod schemas;
 mod since;
+mod spellings;
 mod spill;
 mod support;
 mod syntax;

@@ -42,6 +42,7 @@ pub(crate) struct Cluster {
     pub(crate) indexes: Vec<(&'static str, &'static str)>,
     pub(crate) is_stored: bool,
     pub(crate) has_first_dialect: bool,
+    pub(crate) has_third_dialect: bool,
 }
 
 /// A database to which nothing connects.
@@ -101,7 +102,8 @@ impl Catalog for Cluster {
     }
 
     fn origin(&self) -> StatementOrigin {
-        let dialect = if self.has_first_dialect { 1 } else { 2 };
+        let dialect =
+            if self.has_first_dialect { 1 } else { 2 + u16::from(self.has_third_dialect) };
         StatementOrigin { dialect, is_stored: self.is_stored, ..StatementOrigin::NEW }
     }
 

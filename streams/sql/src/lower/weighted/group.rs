@@ -1,7 +1,8 @@
 //! Groups of weighted rows. A group whose result cannot be computed is a failing row until its rows change.
 //!
 //! ```text
-//! state of a group   number of rows | a bag for each aggregate | the results that it has emitted
+//! state of a group   the spelling that it has emitted, if any | number of rows | a bag for each aggregate
+//!                    | the results that it has emitted
 //! ```
 
 use std::sync::Arc;
@@ -11,12 +12,15 @@ use vltava_streams::weighted::{
 };
 use vltava_streams::{OperatorKind, free_if_large};
 
-use super::bag::{Aggregator, Bag, COMPUTED, emit, intact, invalid_sum};
+use super::bag::{
+    Aggregator, Bag, COMPUTED, add_spelling, emit, intact, invalid_sum, least_spelling,
+};
 use super::partial::{Partials, add_next};
 use super::{Table, WriteRow, route_typed};
 use crate::error::Span;
 use crate::lower::Lowering;
 use crate::lower::bytes::{NULL_GROUP, gather, limit_key};
+use crate::lower::spelling::Spelling;
 use crate::plan::tree::weighted::TableGroup;
 use crate::plan::tree::{Key, KeyForm, Slots};
 use crate::value::encoding::{read_integer, write_integer};
@@ -31,8 +35,10 @@ struct Group {
     /// The bags are those of the current call.
     aggregates: Vec<(Aggregator, Bag)>,
     has_key: bool,
+    /// Whether no row is ever retracted.
+    only_grows: bool,
     letter_header: Vec<u8>,
-    buffers: [Vec<u8>; 4],
+    buffers: [Vec<u8>; 6],
 }
 
 impl Lowering<'_> {
@@ -50,7 +56,8 @@ impl Lowering<'_> {
         let inputs = used.iter().zip(0..).map(|(call, number)| {
             let function = call.function;
             let is_distinct = call.is_distinct;
-            (Aggregator { number, function, is_distinct, only_grows }, call.input)
+            let keeps_spelling = rules.keeps_spellings;
+            (Aggregator { number, function, is_distinct, only_grows, keeps_spelling }, call.input)
         });
         let inputs: Vec<_> = inputs.collect();
         let partials = Partials::of(inputs.iter().map(|it| it.0).collect());
@@ -59,13 +66,16 @@ impl Lowering<'_> {
         let operator = Group {
             aggregates: inputs.iter().map(|it| (it.0, Bag::default())).collect(),
             has_key: !slots.is_empty(),
+            only_grows,
             letter_header: self.letter_header(&slots),
             buffers: Default::default(),
         };
         let table =
             self.table(&plan.input, inputs.iter().map(|it| it.1).chain(slots.clone()).collect());
+        let spelled = self.spelled_key(&slots, needed);
         let write: WriteRow = Arc::new(move |values, arena, out| {
             let mut row = arena.buffer();
+            Spelling::write(&spelled, values, &mut row);
             for (aggregator, slot) in &inputs {
                 write_value(aggregator.input(values[*slot], arena)?, &mut row);
             }
@@ -96,18 +106,25 @@ impl WeightedOperator for Group {
         out: &mut Out,
     ) -> Result<Progress, Halt> {
         self.buffers.iter_mut().for_each(Vec::clear);
-        let [owner, old, new, bytes] = &mut self.buffers;
+        let [owner, shown, values, old, new, bytes] = &mut self.buffers;
         push_key(call.key, owner);
-        let mut stored = state.get(GROUPS, call.key).unwrap_or(&[0]);
+        let (spelling, mut stored) = Spelling::split(state.get(GROUPS, call.key).unwrap_or(&[0]));
+        shown.extend_from_slice(spelling.0);
+        let mut may_change_spelling = call.cursor.is_some();
         let mut rows: i64 = intact(read_integer(&mut stored))?;
         self.aggregates.iter_mut().try_for_each(|(_, bag)| bag.read(&mut stored))?;
         old.extend_from_slice(stored);
         // A call pauses only while it moves a percentile, and has added its changes by then.
         for (row, weight) in call.changes.iter().filter(|_| call.cursor.is_none()) {
-            let (count, mut inputs) = read_partial(row).unwrap_or((1, row));
+            let (count, row) = read_partial(row).unwrap_or((1, row));
+            let (spelling, mut inputs) = Spelling::split(row);
             let added = count.checked_mul(weight).ok_or_else(Halt::overflow)?;
             rows =
                 rows.checked_add(added).filter(|it| *it >= 0).ok_or_else(|| invalid_sum(added))?;
+            if spelling.packed().is_some() {
+                add_spelling((owner, self.only_grows), spelling, added, state)?;
+                may_change_spelling = true;
+            }
             for (aggregator, bag) in &mut self.aggregates {
                 add_next((*aggregator, owner, bag), &mut inputs, (count, weight), state)?;
             }
@@ -117,6 +134,11 @@ impl WeightedOperator for Group {
         let mut aggregates = self.aggregates.iter_mut();
         let is_done =
             !exists || aggregates.all(|(it, bag)| it.write_result((owner, bag), new, state, out));
+        let before = Spelling(shown);
+        let spelling =
+            if is_done && may_change_spelling { least_spelling(owner, state) } else { before };
+        bytes.extend_from_slice(spelling.0);
+        let is_respelled = spelling != before;
         write_integer(rows.into(), bytes);
         self.aggregates.iter().for_each(|(_, bag)| bag.write(bytes));
         bytes.extend_from_slice(if is_done { new } else { old });
@@ -124,14 +146,14 @@ impl WeightedOperator for Group {
         if !is_done {
             return Ok(Progress::Paused(vec![0]));
         }
-        if old != new {
-            bytes.clear();
+        if old != new || is_respelled {
             match call.key.strip_prefix(NO_VALUES) {
-                Some(packed) => bytes.extend_from_slice(packed),
-                None => write_value(Value::Text(intact(str::from_utf8(call.key).ok())?), bytes),
+                Some(packed) => values.extend_from_slice(packed),
+                None => write_value(Value::Text(intact(str::from_utf8(call.key).ok())?), values),
             }
-            emit((&self.letter_header, bytes), old, -1, out);
-            emit((&self.letter_header, bytes), new, 1, out);
+            let (after, _) = Spelling::split(bytes);
+            emit((&self.letter_header, before.packed().unwrap_or(values)), old, -1, out);
+            emit((&self.letter_header, after.packed().unwrap_or(values)), new, 1, out);
         }
         Ok(Progress::Done)
     }

@@ -64,7 +64,7 @@ impl Lowering<'_> {
                 limits[rank] = limits[rank].min(places.try_into().unwrap_or(i64::MAX));
             }
         }
-        let functions = Arc::new(Functions::new(calls, &plan.order, false));
+        let functions = Arc::new(Functions::new(calls, &plan.order, false, self.tree.rules));
         let carried = self.format(&(needed - &functions.results().collect())).slots().to_vec();
         let columns = carried.iter().copied().chain(functions.results()).collect();
         let slots = plan.partition.clone();
