@@ -124,6 +124,14 @@ impl Weighted {
         Self::new(read_topic(&plan, &topic, root).named(name), Some(route))
     }
 
+    /// Sets the number of partitions of the last shuffle. By default, it is that of the topics before it.
+    ///
+    /// # Panics
+    /// If the number is not positive.
+    pub fn partitions(self, partitions: i32) -> Self {
+        Self { records: self.records.partitions(partitions), ..self }
+    }
+
     /// Declares that the changes are where a shuffle with this route would bring them.
     pub fn placed_by(self, route: Route) -> Self {
         Self { route: Some(route), ..self }

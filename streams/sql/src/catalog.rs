@@ -74,6 +74,18 @@ pub trait Catalog {
         None
     }
 
+    /// How much a topic has now; `None` if that is not known. Only a statement without
+    /// [`choices`](Self::choices) asks for it.
+    fn size(&self, _topic: &str) -> Option<TopicSize> {
+        None
+    }
+
+    /// The [choices](crate::Plan::choices) of a stored statement, or of the one whose state a new statement
+    /// continues.
+    fn choices(&self) -> Option<Choices> {
+        None
+    }
+
     /// When the statement was created.
     fn origin(&self) -> StatementOrigin {
         StatementOrigin::NEW
@@ -115,6 +127,26 @@ pub struct Sample {
     pub fields: BTreeSet<String>,
     /// The fields of Debezium's keys, in their order.
     pub key: Vec<String>,
+}
+
+/// The size of all partitions of a topic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TopicSize {
+    /// Its records, including those that later ones have replaced.
+    pub records: u64,
+    /// Their bytes, as they are stored.
+    pub bytes: u64,
+}
+
+/// What the planner has decided from the sizes of a statement's inputs. It is stored with the statement, so
+/// that every start derives the same plan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Choices {
+    /// The partitions of its operators over tables, and with the option `partitions` of all its internal
+    /// topics. `None` if they all follow its inputs.
+    pub width: Option<i32>,
+    /// The tables that are joined only after the other rows are grouped.
+    pub small_tables: BTreeSet<String>,
 }
 
 /// A table of a database that a statement keeps up to date.

@@ -11,7 +11,7 @@ use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{BuildError, Site, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Name, Query, Target};
-use crate::catalog::{Catalog, Sample};
+use crate::catalog::{Catalog, Choices, Sample};
 use crate::column::{Argument, ColumnType, Shape};
 use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
@@ -23,7 +23,7 @@ use crate::plan::prepared::{Inferred, Purpose, Signature};
 use crate::plan::table_columns;
 use crate::plan::tree::weighted::Weighted;
 use crate::plan::tree::{NamedFields, Node, Op, Reading, Source, Tree};
-use crate::plan::{Bound, Input, bind_pipeline, bind_query};
+use crate::plan::{Bound, Input, bind_pipeline, bind_query, quoted};
 use crate::value::{Cutoff, Failure, Value, with_arena};
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
@@ -70,6 +70,8 @@ pub struct Plan {
     pub limit: Option<u64>,
     /// For a query without `FROM`: its only row, as JSON, or none. Such a plan has no topology.
     pub constant: Option<Vec<Vec<u8>>>,
+    /// For each stream, the stores that can keep a row for each of its records.
+    pub(crate) growing: BTreeMap<String, Vec<String>>,
     name: String,
     /// See [`CreatePipeline::words`].
     words: String,
@@ -214,6 +216,7 @@ impl Plan {
             is_sorted: !output.order.is_empty(),
             limit: None,
             constant: None,
+            growing: BTreeMap::new(),
             name: name.to_owned(),
             words: String::new(),
             tree: Arc::new(tree),
@@ -235,6 +238,7 @@ impl Plan {
         let lowered = lower(&plan.tree, name, &plan.target(name));
         lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
         plan.needs_order = lowered.needs_order;
+        plan.growing = lowered.growing;
         plan.has_partials = lowered.has_partials && plan.tree.combines_groups;
         if let Some(tree) = share(&plan.tree, lowered.occurrences) {
             let shared = lower(&tree, name, &plan.target(name));
@@ -265,6 +269,35 @@ impl Plan {
     /// The parts of [samples](Catalog::sample) that it was bound with, by their topics.
     pub fn samples(&self) -> &BTreeMap<String, Sample> {
         &self.tree.uses.samples
+    }
+
+    /// What it has decided from the sizes of its inputs. Bind it again with [these](Catalog::choices).
+    pub fn choices(&self) -> &Choices {
+        &self.tree.uses.choices
+    }
+
+    /// What the author of a materialized view should know about its streams, as sentences.
+    pub fn notes(&self) -> Vec<String> {
+        if !self.writes.is_view {
+            return Vec::new();
+        }
+        let growing = self.growing.iter().map(|(topic, stores)| {
+            format!(
+                "These stores can grow with each record of {topic}: {}. To bound them, read (SELECT * FROM \
+                 {} WHERE _time > now() - INTERVAL '7 days') instead.",
+                stores.join(", "),
+                quoted(topic)
+            )
+        });
+        let streams = self.reads.iter().filter(|it| !it.is_table).map(|it| it.topic.as_str());
+        let streams = streams.collect::<Vec<_>>().join(", ");
+        let retention = (!streams.is_empty()).then(|| {
+            format!(
+                "The view keeps the records that retention deletes from {streams}, and then differs from \
+                 its query."
+            )
+        });
+        growing.chain(retention).collect()
     }
 
     /// The warnings that need no records.
@@ -320,11 +353,16 @@ impl Plan {
         self.tree.uses.names_types
     }
 
-    /// Whether the stores of both plans have the same names and shapes.
+    /// Whether the stores of both plans have the same names, shapes and partitions.
     pub fn has_stores_of(&self, other: &Self) -> bool {
         let [own, others] =
             [self, other].map(|plan| plan.stores.iter().map(|it| (&it.name, &it.shape)));
-        own.eq(others)
+        own.eq(others) && self.widths() == other.widths()
+    }
+
+    /// The partitions of its operators over tables and over streams, unless they follow its inputs.
+    fn widths(&self) -> [Option<i32>; 2] {
+        [self.choices().width, self.tree.options.partitions.map(|(count, _)| count)]
     }
 
     /// Checks that the state of `old` means the same to this statement, in what the shapes of their stores do
@@ -332,6 +370,9 @@ impl Plan {
     pub fn check_state_of(&self, old: &Self) -> Result<(), String> {
         if self.stores.iter().any(|store| store.shape == WEIGHTED_SHUFFLE) {
             self.check_rows_of(old)?;
+        }
+        if self.widths() != old.widths() {
+            return Err("that state has another number of partitions".to_owned());
         }
         let (before, now) = (old.tree.options.grace, self.tree.options.grace);
         // Stored timers include the grace period. In event time only the clocks do, which must not go back.
@@ -493,6 +534,7 @@ impl Plan {
                 if texts.is_empty() { "all".to_owned() } else { texts.join(", ") }
             ));
         }
+        lines.extend(self.choices().width.map(|width| format!("runs with partitions = {width}")));
         for node in root.all() {
             if let Source::Weighted(Weighted::Join(join)) = &*node.source
                 && join.keys[0].slots.is_empty()
@@ -548,6 +590,7 @@ impl Plan {
             let colon = if aggregates.is_empty() { "" } else { ": " };
             lines.push(format!("keeps {name}: {shape}{colon}{}", aggregates.join(", ")));
         }
+        lines.extend(self.notes());
         format!("{}\n\n{}", lines.join("\n"), self.topology(&self.name, None).explain())
     }
 }

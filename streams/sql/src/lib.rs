@@ -52,8 +52,8 @@ mod value;
 pub mod write;
 
 pub use catalog::{
-    Catalog, DIALECT, DatabaseTable, FIRST_DIALECT, SECOND_DIALECT, SECRET_DENIED, Sample,
-    StatementOrigin, TopicInfo,
+    Catalog, Choices, DIALECT, DatabaseTable, FIRST_DIALECT, SECOND_DIALECT, SECRET_DENIED, Sample,
+    StatementOrigin, TopicInfo, TopicSize,
 };
 pub use cell::{Cell, read_cells};
 pub use column::{Argument, Column, ColumnType, Shape};

@@ -63,6 +63,10 @@ pub(crate) struct Rules {
     pub(crate) derives_growth: bool,
     /// Groups and `DISTINCT` aggregates show the values of a row, and not the normalized ones of their key.
     pub(crate) keeps_spellings: bool,
+    /// The operators over tables have their own number of partitions, and the option `partitions` exists.
+    pub(crate) has_width: bool,
+    /// Rows are grouped before their joins with small tables.
+    pub(crate) groups_below_joins: bool,
 }
 
 impl Rules {
@@ -110,8 +114,10 @@ impl Rules {
             names_lookups: plan >= 2,
             filters_right_side: plan >= 2,
             stores_chunks: plan >= 2,
-            combines_changes: false,
-            derives_growth: false,
+            combines_changes: plan >= 3,
+            derives_growth: plan >= 3,
+            has_width: plan >= 3,
+            groups_below_joins: plan >= 3,
             keeps_spellings: plan >= 3,
         }
     }

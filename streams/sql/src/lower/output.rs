@@ -127,7 +127,7 @@ impl Lowering<'_> {
     fn first_of_each_key(&mut self, records: Records, key: &Key) -> Records {
         self.needs_order = true;
         let store = self.own_store("written-keys", "typed keys of the result".to_owned());
-        let records = records.repartition(&format!("{}.by-key", store.name));
+        let records = self.repartition(records, &format!("{}.by-key", store.name));
         let first = records.process(&store.name, (raw(), raw()), raw(), |event, owner, work| {
             let Event::Record(record) = event else { return };
             checked(|_| {

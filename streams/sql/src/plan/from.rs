@@ -111,6 +111,7 @@ impl<'a> Binder<'a> {
                 self.with_streams(|binder| binder.function(name, args.collect()))?
             }
             RelationKind::Pattern(clause) => {
+                self.require_streams("MATCH_RECOGNIZE", relation.span)?;
                 self.with_streams(|binder| binder.pattern(clause, relation.span))?
             }
         };
@@ -314,9 +315,13 @@ impl<'a> Binder<'a> {
                 .with_state(SqlState::FeatureNotSupported));
         };
         let args = Arguments { function, usage, all };
+        if !matches!(name.as_str(), "table" | "message" | "tumble" | "hop" | "unnest") {
+            self.require_streams(&name.to_uppercase(), span)?;
+        }
         match name.as_str() {
             "table" => {
                 let [topic] = args.positional(&["read_first", "keep", "message"])?;
+                args.named("keep").map_or(Ok(()), |it| self.require_streams("keep", it.span))?;
                 let keep = args.named("keep").map(length).transpose()?;
                 let mut joined =
                     self.topic_of(topic, Reading::Table { keep }, args.named("message"))?;
@@ -566,7 +571,7 @@ pub(super) fn needs_from(span: Span) -> SqlError {
 }
 
 /// The name of a topic as it must be written.
-fn quoted(topic: &str) -> String {
+pub(crate) fn quoted(topic: &str) -> String {
     let is_plain = topic.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
     if is_plain { topic.to_owned() } else { format!("\"{topic}\"") }
 }

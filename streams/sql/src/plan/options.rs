@@ -11,7 +11,7 @@ use crate::error::{Span, SqlError, closest};
 use crate::expr::constant;
 use crate::value::{Interval, Value};
 
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 16] = [
     "ahead",
     "cpu_limit",
     "emit",
@@ -23,6 +23,7 @@ const NAMES: [&str; 15] = [
     "late",
     "matches_limit",
     "message",
+    "partitions",
     "repartition",
     "start",
     "state_limit",
@@ -33,6 +34,8 @@ const NAMES: [&str; 15] = [
 pub(crate) const FOREVER: Duration = Duration::from_hours(24 * 366 * 20_000);
 /// The longest window, grace period or other interval.
 const DURATION_MAX: Duration = Duration::from_hours(24 * 366 * 100);
+/// The greatest value of the option `partitions`.
+const PARTITIONS_MAX: i32 = 1000;
 /// Topics reject timestamps that are further in the future, by default.
 const AHEAD: Duration = Duration::from_hours(1);
 
@@ -51,6 +54,8 @@ pub(crate) struct Options {
     pub(super) emit: Option<(Emit, Span)>,
     /// Never rely on how producers have partitioned a topic.
     pub(crate) repartition: bool,
+    /// The option `partitions`, and where it is written.
+    pub(crate) partitions: Option<(i32, Span)>,
     pub(crate) matches_limit: Option<usize>,
     pub(crate) limits: Limits,
     /// `None` for the schema that the target has, or else JSON.
@@ -121,6 +126,7 @@ impl Options {
             within: None,
             emit: None,
             repartition: false,
+            partitions: None,
             matches_limit: None,
             limits: Limits::default(),
             format: None,
@@ -142,6 +148,7 @@ impl Options {
             "within" => self.within = Some(length(value)?),
             "start" => self.start = start(value)?,
             "repartition" => self.repartition = boolean(value)?,
+            "partitions" => self.partitions = Some((partitions(value)?, name.span)),
             "matches_limit" => self.matches_limit = Some(count(value)?),
             "state_limit" => self.limits.task_state_bytes = Some(size(value)?),
             "cpu_limit" => self.limits.cpu_share = Some(share(value)?),
@@ -288,6 +295,13 @@ fn start(expr: &Expr) -> Result<Start, SqlError> {
             SqlError::new(expr.span, "this is not a valid start position", help)
         }),
     }
+}
+
+fn partitions(expr: &Expr) -> Result<i32, SqlError> {
+    i32::try_from(count(expr)?).ok().filter(|it| *it <= PARTITIONS_MAX).ok_or_else(|| {
+        let help = format!("write 1 to {PARTITIONS_MAX}");
+        SqlError::new(expr.span, "a statement cannot have that many partitions", help)
+    })
 }
 
 fn size(expr: &Expr) -> Result<usize, SqlError> {

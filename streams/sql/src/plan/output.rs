@@ -83,13 +83,16 @@ impl Binder<'_> {
         }
         if let Some(create) = create {
             self.bind_target(create, &mut output, &mut rows.node, &field_spans)?;
+            self.choose(&rows.node)?;
         }
         self.check_lookups()?;
         self.check_keys()?;
         // Such a query may have to be repeated, which must not repeat a call or a row.
         let sends_early = output.table.is_none() && rows.node.bypasses_windows();
         let combines_groups = self.ends && self.uses.calls.is_empty() && !sends_early;
-        let Self { columns, options, is_timed, reads, uses, fields, rules, .. } = self;
+        let Self {
+            columns, options, is_timed, has_only_tables, reads, uses, fields, rules, ..
+        } = self;
         let tree = Tree {
             root: rows.node,
             output,
@@ -98,6 +101,7 @@ impl Binder<'_> {
             uses,
             fields,
             is_timed,
+            has_only_tables,
             combines_groups,
             rules,
             shared: Vec::new(),

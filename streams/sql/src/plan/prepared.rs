@@ -41,6 +41,7 @@ pub struct Signature {
 type TypedLiterals = BTreeMap<(u32, u32), ColumnType>;
 
 /// Why a statement is bound.
+#[derive(Clone)]
 pub(crate) enum Purpose<'a> {
     /// To run without parameters and without a header.
     Plain,
@@ -51,6 +52,7 @@ pub(crate) enum Purpose<'a> {
 }
 
 /// The types that are known so far.
+#[derive(Clone)]
 pub(crate) struct Inferred {
     parameters: Vec<Option<ColumnType>>,
     slots: HashMap<Slot, Shape>,

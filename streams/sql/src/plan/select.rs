@@ -47,6 +47,8 @@ struct Projection {
     ranking: Option<Ranking>,
     /// Whether two columns may have the same name.
     has_header: bool,
+    /// Whether a column without an alias keeps its name although an earlier one has it.
+    repeats_names: bool,
 }
 
 struct Item {
@@ -169,7 +171,8 @@ impl<'a> Binder<'a> {
         let windows = names.windows_of(select, order_by, is_stream)?;
         let qualify = names.qualify(select)?;
         let has_header = names.binder.with_header.contains(&select.span);
-        let mut projection = Projection { has_header, ..Projection::default() };
+        let repeats_names = has_header && names.binder.now.is_none();
+        let mut projection = Projection { has_header, repeats_names, ..Projection::default() };
         let is_tested = select.distinct.is_none() && names.binder.tested.contains(&select.span);
         for item in select
             .items
@@ -385,7 +388,7 @@ impl Projection {
             let numbered = (2..=self.items.len() + 1).map(|number| format!("{plain}_{number}"));
             let explicit = self.items.iter().filter(|item| !item.is_implicit);
             let taken: BTreeSet<_> = explicit.filter_map(|item| item.name.as_ref()).collect();
-            let is_free = |name: &String| !taken.contains(name);
+            let is_free = |name: &String| self.repeats_names || !taken.contains(name);
             std::iter::once(plain.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
         };
         if name == "_topic" && !matches!(expr.kind, ExprKind::Path(_)) {

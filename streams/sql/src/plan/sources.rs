@@ -98,10 +98,10 @@ impl<'a> Binder<'a> {
         Ok(all)
     }
 
-    /// Within a subquery of an expression, a stream is the table of all its records.
+    /// In a view, and within a subquery of an expression, a stream is the table of all its records.
     fn source(&mut self, relation: &'a ast::Relation) -> Result<Joined, SqlError> {
         let mut joined = self.relation(relation)?;
-        if !self.enclosing.is_empty() && joined.window.is_none() {
+        if self.has_only_tables || !self.enclosing.is_empty() && joined.window.is_none() {
             joined.rows = self.weighted(joined.rows);
         }
         Ok(joined)

@@ -17,7 +17,7 @@ use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows, Timestamp};
 
 use super::options::Options;
 use crate::ast::Name;
-use crate::catalog::Sample;
+use crate::catalog::{Choices, Sample};
 use crate::declaration::{Declaration, Decoding};
 use crate::error::Span;
 use crate::expr::{Aggregate, Program, TimeKind};
@@ -41,6 +41,8 @@ pub(crate) struct Tree {
     pub(crate) fields: NamedFields,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
+    /// Whether each stream is the table of its records, as in a materialized view.
+    pub(crate) has_only_tables: bool,
     /// Whether the rows of all groups may be added up in any order. That needs a query that ends, because
     /// only its final results are seen, and no record is late.
     pub(crate) combines_groups: bool,
@@ -100,6 +102,10 @@ pub(crate) struct Uses {
     pub(crate) tables: BTreeMap<String, Declaration>,
     /// See [`Plan::samples`](crate::Plan::samples).
     pub(crate) samples: BTreeMap<String, Sample>,
+    /// See [`Plan::choices`](crate::Plan::choices).
+    pub(crate) choices: Choices,
+    /// With small tables: the slot for [`Subtotals::failure`](weighted::Subtotals::failure).
+    pub(crate) failure: Option<Slot>,
     /// See [`Plan::new_schema`](crate::Plan::new_schema).
     pub(crate) new_schema: Option<(String, Arc<Schema>)>,
 }

@@ -15,6 +15,7 @@ mod hints;
 mod keys;
 mod lookups;
 mod lost;
+mod materialized;
 mod names;
 mod nanoseconds;
 mod operators;

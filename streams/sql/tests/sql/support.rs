@@ -16,7 +16,8 @@ use vltava_sql::run::{
     Answer, Describer, Interleaving, Limits, Mode, Run, RunError, Sampler, Step,
 };
 use vltava_sql::{
-    Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
+    Catalog, Choices, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin,
+    TopicInfo, TopicSize,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::testing::TestRecord;
@@ -40,6 +41,9 @@ pub(crate) struct Cluster {
     pub(crate) tables: Vec<Declaration>,
     /// The topics with an index, and its columns with commas between them.
     pub(crate) indexes: Vec<(&'static str, &'static str)>,
+    /// The topics that have another size than their records, or an unknown one.
+    pub(crate) sizes: BTreeMap<&'static str, Option<TopicSize>>,
+    pub(crate) choices: Option<Choices>,
     pub(crate) is_stored: bool,
     pub(crate) has_first_dialect: bool,
     pub(crate) has_third_dialect: bool,
@@ -94,6 +98,15 @@ impl Catalog for Cluster {
                 .unwrap();
         }
         Some(describer.shape())
+    }
+
+    fn size(&self, topic: &str) -> Option<TopicSize> {
+        let records = self.records.iter().filter(|it| it.0 == topic).count() as u64;
+        self.sizes.get(topic).copied().unwrap_or(Some(TopicSize { records, bytes: 0 }))
+    }
+
+    fn choices(&self) -> Option<Choices> {
+        self.choices.clone()
     }
 
     fn index(&self, topic: &str) -> Option<Vec<String>> {

@@ -6,12 +6,13 @@
 //! group spellings  the group | 0xFFFF | a spelling of its key
 //! sortable value   the type and the bytes of a text or of JSON, or: sort key | packed value | its length u8
 //! results          1, or 2 if one has failed | for each function: a packed value, or 0xFF and a reason
+//! state            a text with one character for each byte of: the totals | the packed extreme, if any
 //! ```
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use smallvec::SmallVec;
-use vltava_streams::weighted::{Halt, Out, State, Weight};
+use vltava_streams::weighted::{Halt, Out, State, Weight, planted};
 
 use crate::expr::{Accumulator, Aggregate, Totals};
 use crate::lower::spelling::Spelling;
@@ -39,6 +40,8 @@ pub(super) struct Aggregator {
     pub(super) number: u16,
     pub(super) function: Aggregate,
     pub(super) is_distinct: bool,
+    /// Whether its inputs are the [states](Self::write_state) of subtotals.
+    pub(super) takes_states: bool,
     /// Whether no value is ever retracted.
     pub(super) only_grows: bool,
     /// See [`Rules::keeps_spellings`](crate::rules::Rules::keeps_spellings).
@@ -104,6 +107,11 @@ impl Aggregator {
         self.is_distinct || self.reads_values()
     }
 
+    /// Whether the store has each different value.
+    pub(super) fn keeps_all_values(self) -> bool {
+        self.stores_values() && !(self.only_grows && self.function.is_extreme())
+    }
+
     fn prefix(self, owner: &[u8]) -> Place {
         joined(owner, &self.number.to_be_bytes())
     }
@@ -121,6 +129,9 @@ impl Aggregator {
         mut weight: Weight,
         state: &mut State<'_>,
     ) -> Result<(), Halt> {
+        if self.takes_states {
+            return self.add_state((owner, bag), value, weight, state);
+        }
         if value.is_null() {
             return Ok(());
         }
@@ -180,6 +191,44 @@ impl Aggregator {
             state.scan_back(VALUES, prefix, Unbounded).nth(place)
         };
         Some(found?.0)
+    }
+
+    /// Appends all that a later group needs of the values, as a packed text. Unlike a result, it cannot fail.
+    pub(super) fn write_state(
+        self,
+        (owner, bag): (&[u8], &Bag),
+        out: &mut Vec<u8>,
+        state: &State<'_>,
+    ) {
+        let mut bytes = Vec::new();
+        bag.totals.write(&mut bytes);
+        let prefix = self.prefix(owner);
+        if self.function.is_extreme()
+            && let Some(key) = self.best(&prefix, 0, state)
+            && let Some(best) = value_of(&key[prefix.len()..])
+        {
+            write_value(best, &mut bytes);
+        }
+        write_value(Value::Text(&bytes.into_iter().map(char::from).collect::<String>()), out);
+    }
+
+    fn add_state(
+        self,
+        (owner, bag): (&[u8], &mut Bag),
+        written: Value<'_>,
+        weight: Weight,
+        state: &mut State<'_>,
+    ) -> Result<(), Halt> {
+        let Value::Text(text) = written else { return Err(Halt::damaged()) };
+        let bytes: Place = intact(text.chars().map(|it| u8::try_from(it).ok()).collect())?;
+        let mut rest = &bytes[..];
+        let totals = intact(Totals::read(&mut rest))?;
+        let weight =
+            if planted("a subtotal has only one match") { weight.signum() } else { weight };
+        if let Some(best) = read_value(&mut rest) {
+            state.add(VALUES, &key_of(&self.prefix(owner), best), weight)?;
+        }
+        bag.totals.merge(&totals, weight).ok_or_else(|| invalid_sum(weight))
     }
 
     /// Appends the result. Returns false if the page is used up first; the next call continues.

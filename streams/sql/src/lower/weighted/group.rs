@@ -21,22 +21,25 @@ use crate::error::Span;
 use crate::lower::Lowering;
 use crate::lower::bytes::{NULL_GROUP, gather, limit_key};
 use crate::lower::spelling::Spelling;
+use crate::plan::subtotals;
 use crate::plan::tree::weighted::TableGroup;
-use crate::plan::tree::{Key, KeyForm, Slots};
+use crate::plan::tree::{AggregateCall, Key, KeyForm, Node, Slots};
 use crate::value::encoding::{read_integer, write_integer};
-use crate::value::{self, Value, write_value};
+use crate::value::{self, Failure, Value, write_value};
 
 const GROUPS: usize = 0;
 /// The typed key of no values, with which all packed keys start.
-const NO_VALUES: &[u8] = &[NULL_GROUP[0]];
+pub(super) const NO_VALUES: &[u8] = &[NULL_GROUP[0]];
 
-#[derive(Clone)]
-struct Group {
+#[derive(Clone, Default)]
+pub(super) struct Group {
     /// The bags are those of the current call.
     aggregates: Vec<(Aggregator, Bag)>,
     has_key: bool,
     /// Whether no row is ever retracted.
     only_grows: bool,
+    /// Whether it emits the states of its aggregates, and not their results.
+    emits_states: bool,
     letter_header: Vec<u8>,
     buffers: [Vec<u8>; 6],
 }
@@ -51,29 +54,35 @@ impl Lowering<'_> {
         let mut used: Vec<_> =
             plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
         used.sort_by_key(|call| &self.tree.columns[call.result].text);
-        let rules = self.tree.rules;
-        let only_grows = plan.input.only_grows(rules.derives_growth);
-        let inputs = used.iter().zip(0..).map(|(call, number)| {
-            let function = call.function;
-            let is_distinct = call.is_distinct;
-            let keeps_spelling = rules.keeps_spellings;
-            (Aggregator { number, function, is_distinct, only_grows, keeps_spelling }, call.input)
+        let rewritten = subtotals::rewrite(self.tree, plan, &used);
+        let input = rewritten.as_ref().map_or(&plan.input, |it| &it.input);
+        let failure = rewritten.as_ref().map(|it| it.failure);
+        let aggregators = self.aggregators(input, used.iter().copied());
+        let inputs = aggregators.into_iter().zip(&used).map(|(aggregator, call)| {
+            let takes_states = rewritten.as_ref().is_some_and(|it| it.states.contains(&call.input));
+            (Aggregator { takes_states, ..aggregator }, call.input)
         });
         let inputs: Vec<_> = inputs.collect();
+        if inputs.iter().any(|it| it.0.keeps_all_values()) {
+            self.note_growth(&plan.store.name, input);
+        }
         let partials = Partials::of(inputs.iter().map(|it| it.0).collect());
-        let partials = partials.filter(|_| rules.combines_changes);
+        let partials = partials.filter(|_| self.tree.rules.combines_changes && rewritten.is_none());
         let slots = plan.key.clone();
         let operator = Group {
             aggregates: inputs.iter().map(|it| (it.0, Bag::default())).collect(),
             has_key: !slots.is_empty(),
-            only_grows,
+            only_grows: input.only_grows(self.tree.rules.derives_growth),
             letter_header: self.letter_header(&slots),
-            buffers: Default::default(),
+            ..Group::default()
         };
-        let table =
-            self.table(&plan.input, inputs.iter().map(|it| it.1).chain(slots.clone()).collect());
+        let read = inputs.iter().map(|it| it.1).chain(slots.clone()).chain(failure);
+        let table = self.table(input, read.collect());
         let spelled = self.spelled_key(&slots, needed);
         let write: WriteRow = Arc::new(move |values, arena, out| {
+            if let Some(Value::Text(reason)) = failure.map(|slot| values[slot]) {
+                return Err(Failure::new(reason));
+            }
             let mut row = arena.buffer();
             Spelling::write(&spelled, values, &mut row);
             for (aggregator, slot) in &inputs {
@@ -92,6 +101,33 @@ impl Lowering<'_> {
         self.at(span);
         let columns = plan.key.iter().copied().chain(used.iter().map(|it| it.result)).collect();
         self.operate(vec![rows], &plan.store, operator, columns, Some(key.slots))
+    }
+
+    /// What computes these aggregates from the rows of a node.
+    pub(super) fn aggregators<'c>(
+        &self,
+        input: &Node,
+        calls: impl Iterator<Item = &'c AggregateCall>,
+    ) -> Vec<Aggregator> {
+        let rules = self.tree.rules;
+        let only_grows = input.only_grows(rules.derives_growth);
+        let all = calls.zip(0..).map(|(call, number)| Aggregator {
+            number,
+            function: call.function,
+            is_distinct: call.is_distinct,
+            only_grows,
+            keeps_spelling: rules.keeps_spellings,
+            takes_states: false,
+        });
+        all.collect()
+    }
+}
+
+impl Group {
+    /// The operator of [subtotals](super::subtotals).
+    pub(super) fn of_states(aggregators: &[Aggregator]) -> Self {
+        let aggregates = aggregators.iter().map(|it| (*it, Bag::default())).collect();
+        Self { aggregates, has_key: true, emits_states: true, ..Self::default() }
     }
 }
 
@@ -132,8 +168,13 @@ impl WeightedOperator for Group {
         let exists = rows > 0 || !self.has_key;
         new.extend(exists.then_some(COMPUTED));
         let mut aggregates = self.aggregates.iter_mut();
-        let is_done =
-            !exists || aggregates.all(|(it, bag)| it.write_result((owner, bag), new, state, out));
+        let is_done = !exists
+            || aggregates.all(|(it, bag)| {
+                if self.emits_states {
+                    it.write_state((owner, bag), new, state);
+                }
+                self.emits_states || it.write_result((owner, bag), new, state, out)
+            });
         let before = Spelling(shown);
         let spelling =
             if is_done && may_change_spelling { least_spelling(owner, state) } else { before };

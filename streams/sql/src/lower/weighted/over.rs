@@ -71,6 +71,7 @@ impl Lowering<'_> {
         let ties = plan.ties.clone();
         let read = functions.slots().chain([&carried[..], &slots, &ties].concat()).collect();
         let table = self.table(&plan.input, read);
+        self.note_growth(&plan.store.name, &plan.input);
         let letter_header = self.letter_header(&carried);
         let operator = Over { partition: Partition::new(functions.clone()), limits, letter_header };
         let write: WriteRow = Arc::new(move |values, arena, out| {

@@ -76,10 +76,14 @@ impl Functions {
             let only_grows = is_forever && call.frame[0] == Edge::Unbounded;
             inputs += call.inputs.len();
             let aggregator = match call.function {
-                OverFunction::Aggregate { function, is_distinct } => {
-                    let keeps_spelling = rules.keeps_spellings;
-                    Some(Aggregator { number, function, is_distinct, only_grows, keeps_spelling })
-                }
+                OverFunction::Aggregate { function, is_distinct } => Some(Aggregator {
+                    number,
+                    function,
+                    is_distinct,
+                    takes_states: false,
+                    only_grows,
+                    keeps_spelling: rules.keeps_spellings,
+                }),
                 _ => None,
             };
             Function { call, input, aggregator }
