@@ -159,6 +159,10 @@ impl Catalog for Topics {
         columns.filter(|_| !self.results.contains_key(topic))
     }
 
+    fn is_compacted(&self, topic: &str) -> bool {
+        !self.results.contains_key(topic) && self.cluster.is_compacted(topic)
+    }
+
     fn report_missing(&self, topic: &str) {
         self.cluster.report_missing(topic);
     }

@@ -79,7 +79,7 @@ impl<'a> Runner<'a> {
             Statement::CreateTable(create) if self.request.dry_run => {
                 let mut create = CreateTable::clone(create);
                 create.name = vltava_sql::without_schema(&create.name, &self.topics)?.into();
-                self.topics.declare(Declaration::new(&create)?);
+                self.topics.declare(Declaration::in_dialect(&create, &self.topics)?);
                 self.say(format!(
                     "{} is declared for this dry run",
                     text::excerpt(&create.name.text)
@@ -300,7 +300,7 @@ impl<'a> Runner<'a> {
         }
         let invalid =
             |reason| SqlError::new(topic.span, reason, "DROP TABLE removes a declaration");
-        let name = vltava_sql::without_schema(topic, &self.topics)?.text;
+        let name = vltava_sql::existing_name(topic, &self.topics)?.text;
         let table = self.topics.declaration(&name).map_err(invalid)?;
         let text = table.as_ref().map_or(name, |table| table.topic.clone());
         let topic = &Name { text, span: topic.span };

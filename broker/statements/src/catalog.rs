@@ -112,6 +112,15 @@ impl Catalog for SqlCatalog {
         Some(columns.split_terminator(',').map(|name| name.trim().to_owned()).collect())
     }
 
+    fn is_compacted(&self, topic: &str) -> bool {
+        let metadata = self.access.metadata();
+        let topic = metadata.visible_topic(topic).filter(|topic| !topic.kind().is_internal());
+        let node = self.access.unchecked_node();
+        topic.is_some_and(|it| {
+            node.partitions.effective(&node.metadata.image(), it).cleanup_policy.compact
+        })
+    }
+
     fn report_missing(&self, topic: &str) {
         self.access.metadata().report_if_denied(Operation::Read, Resource::Topic(topic.into()));
     }
@@ -159,6 +168,10 @@ impl Catalog for SqlCatalog {
             return Ok(None);
         };
         let mut table = parse(text)?;
+        // A client can set any text, and a statement would store a copy of it.
+        if table.has_new_types() && self.version() < ClusterVersion::V7 {
+            return Err(format!("the declaration of {name} needs cluster version 7"));
+        }
         // The setting may have been copied from another topic.
         table.topic = topics[0].name.to_string();
         Ok(Some(table))
@@ -173,9 +186,7 @@ impl Catalog for SqlCatalog {
     }
 
     fn origin(&self) -> StatementOrigin {
-        let version =
-            self.version.unwrap_or_else(|| self.access.unchecked_node().controller.image().version);
-        let is_finalized = version >= ClusterVersion::V6;
+        let is_finalized = self.version() >= ClusterVersion::V6;
         StatementOrigin { dialect: self.dialect, is_stored: self.is_stored, is_finalized }
     }
 
@@ -189,6 +200,10 @@ impl Catalog for SqlCatalog {
 }
 
 impl SqlCatalog {
+    fn version(&self) -> ClusterVersion {
+        self.version.unwrap_or_else(|| self.access.unchecked_node().controller.image().version)
+    }
+
     /// Returns the catalog for a new statement that is bound in this version of the dialect.
     pub(super) fn in_dialect(self, dialect: u16) -> Self {
         Self { dialect, ..self }

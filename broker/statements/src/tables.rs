@@ -24,7 +24,8 @@ impl SqlAccess<'_> {
         self,
         create: &CreateTable,
     ) -> Result<Option<Vec<String>>, StatementError> {
-        let table = Declaration::new(create).map_err(StatementError::Invalid)?;
+        let table = Declaration::in_dialect(create, &self.sql_catalog())
+            .map_err(StatementError::Invalid)?;
         let (Declaration { name, topic, .. }, span) = (&table, create.name.span);
         let invalid = |message: String, help: &str| {
             Err(StatementError::Invalid(SqlError::new(span, message, help)))

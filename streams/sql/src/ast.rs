@@ -16,6 +16,13 @@ impl Name {
     pub(crate) fn is_quoted(&self) -> bool {
         self.span.length as usize > self.text.chars().count()
     }
+
+    /// The only one of `known` that differs from it just in case, unless it is in quotes or is among them.
+    pub(crate) fn respelled<'k>(&self, known: impl Iterator<Item = &'k str>) -> Option<Self> {
+        let mut similar = known.filter(|it| it.eq_ignore_ascii_case(&self.text));
+        let text = similar.next().filter(|it| *it != self.text && !self.is_quoted())?;
+        similar.all(|it| it == text).then(|| Self { text: text.to_owned(), span: self.span })
+    }
 }
 
 /// The name of a table or a topic. Topics have dots in their names, so a first part may or may not be a
@@ -367,6 +374,23 @@ pub struct Expr {
     pub kind: ExprKind,
     /// The word that an error underlines: the name, the literal or the operator.
     pub span: Span,
+}
+
+impl Expr {
+    /// A plain call of a function.
+    pub(crate) fn call(name: &str, span: Span, args: Vec<Self>) -> Self {
+        let name = Name { text: name.to_owned(), span };
+        let call = Call {
+            name,
+            args,
+            is_distinct: false,
+            order_by: Vec::new(),
+            is_within_group: false,
+            filter: None,
+            over: None,
+        };
+        Self { kind: ExprKind::Call(Box::new(call)), span }
+    }
 }
 
 /// Special syntax for functions is an ordinary [`Call`] here: `extract(year FROM t)` is `extract('year', t)`,

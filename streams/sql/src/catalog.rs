@@ -31,6 +31,11 @@ pub trait Catalog {
         None
     }
 
+    /// Whether a visible topic is compacted.
+    fn is_compacted(&self, _topic: &str) -> bool {
+        false
+    }
+
     /// Called when a statement is rejected because it reads a topic that is missing or hidden.
     fn report_missing(&self, _topic: &str) {}
 

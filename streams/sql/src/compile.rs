@@ -17,6 +17,7 @@ use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
 use crate::lower::{Direct, StoreShape, WEIGHTED_SHUFFLE, constant_rows, lower, share};
 use crate::pg_catalog::TableColumns;
+use crate::pg_catalog::names::without_schemas;
 use crate::plan::index::{KeyConditions, LookupKeys, key_columns};
 use crate::plan::options::Options;
 use crate::plan::prepared::{Inferred, Purpose, Signature};
@@ -127,6 +128,7 @@ pub enum Fallback {
 impl Plan {
     /// Binds a pipeline.
     pub fn of_pipeline(create: &CreatePipeline, catalog: &dyn Catalog) -> Result<Self, SqlError> {
+        let create = &*without_schemas(create, catalog)?;
         let topic = match &create.target {
             Target::Topic(topic) => Some(topic.text.clone()),
             Target::Database { .. } | Target::Worker(_) => None,
@@ -473,6 +475,18 @@ impl Plan {
     /// The names of the columns that make up the key of its table, if it writes them all.
     pub fn key_columns(&self) -> Option<Vec<String>> {
         key_columns(&self.tree.output, &self.tree.columns)
+    }
+
+    /// For each of [`Self::columns`], the type that all its values certainly have. It is `None` before dialect
+    /// 3, for a `*`, for JSON, and for a value that is computed from JSON in a way that leaves its type open.
+    pub fn column_types(&self) -> &[Option<ColumnType>] {
+        &self.tree.uses.column_types
+    }
+
+    /// Of a new pipeline in dialect 3: each part that would mean something else in dialect 2, with its place.
+    pub fn changes_of_meaning(&self) -> impl ExactSizeIterator<Item = String> {
+        let all = self.tree.uses.changes.iter();
+        all.map(|((line, column), change)| format!("line {line}, column {column}: {change}"))
     }
 
     /// The columns that it writes, unless it has a `*`.

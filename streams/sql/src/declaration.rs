@@ -6,7 +6,7 @@ use std::fmt;
 use crate::ast::{CreateTable, Expr, ExprKind, Name, Statement, TypeName};
 use crate::debezium::{Logical, Logicals};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::CastType;
+use crate::expr::{Cast, CastType};
 
 /// The most bytes of a declaration's text. Each statement that reads the table stores a copy.
 const BYTES_MAX: usize = 16 << 10;
@@ -14,10 +14,11 @@ const BYTES_MAX: usize = 16 << 10;
 const NAME_BYTES_MAX: usize = 249;
 
 /// Each option but `topic`, with its values.
-const OPTIONS: [(&str, &[&str]); 3] = [
+const OPTIONS: [(&str, &[&str]); 4] = [
     ("decimals", &["base64", "string"]),
     ("envelope", &["debezium"]),
     ("key_format", &["int32", "int64"]),
+    ("uuids", &["checked"]),
 ];
 
 /// How the records of a topic are read as the rows of a table. It is displayed as its statement.
@@ -54,7 +55,7 @@ impl Declaration {
                     "leave it out",
                 ));
             }
-            CastType::named(&cast_to(ty))?;
+            Cast::named(&table.cast_to(ty))?;
             table.columns.push((text.clone(), ty.clone()));
         }
         for Name { text, span } in &create.primary_key {
@@ -117,7 +118,7 @@ impl Declaration {
         }
         let Some((option, values)) = OPTIONS.iter().find(|it| name.text.eq_ignore_ascii_case(it.0))
         else {
-            let help = "the options are topic, envelope, decimals and key_format";
+            let help = "the options are topic, envelope, decimals, key_format and uuids";
             return Err(SqlError::new(
                 name.span,
                 format!("a table has no option {}", name.text),
@@ -134,6 +135,28 @@ impl Declaration {
 
     fn option(&self, name: &str) -> Option<&'static str> {
         self.options.iter().find(|it| it.0 == name).map(|it| it.1)
+    }
+
+    /// The type to which a declared column is cast. A text is never shortened, and a time is not rounded. In
+    /// release 1.1, `uuid` is a text, so a declaration needs an option for the type.
+    pub(crate) fn cast_to(&self, declared: &TypeName) -> TypeName {
+        let name = &*declared.name.text;
+        let (element, brackets) = name.split_at(name.find('[').unwrap_or(name.len()));
+        let text = match element {
+            "uuid" if self.option("uuids").is_some() || !brackets.is_empty() => element,
+            "char" | "character" | "character varying" | "varchar" | "uuid" | "time" | "timetz" => {
+                "text"
+            }
+            "timestamp" | "timestamptz" => element,
+            _ => return declared.clone(),
+        };
+        let name = Name { text: format!("{text}{brackets}"), span: declared.name.span };
+        TypeName { name, args: Vec::new() }
+    }
+
+    /// Whether it has a type that needs dialect 3. Release 1.1 cannot parse such a declaration.
+    pub fn has_new_types(&self) -> bool {
+        self.option("uuids").is_some() || self.columns.iter().any(|(_, ty)| ty.element().is_some())
     }
 
     /// Whether the records are Debezium's change events.
@@ -160,7 +183,7 @@ impl Declaration {
                 Some(4..=6) | None => 1_000,
                 Some(_) => 1,
             };
-            let logical = match CastType::named(&cast_to(ty)).ok()? {
+            let logical = match CastType::named(&self.cast_to(ty)).ok()? {
                 CastType::Decimal(digits) if self.option("decimals") != Some("string") => {
                     Logical::Decimal(digits.map(|(_, scale)| scale))
                 }
@@ -189,18 +212,6 @@ pub(crate) struct Decoding {
     pub(crate) key_bytes: Option<usize>,
 }
 
-/// The type to which a declared column is cast. A text is never shortened, and a time is not rounded.
-pub(crate) fn cast_to(declared: &TypeName) -> TypeName {
-    let text = match &*declared.name.text {
-        "char" | "character" | "character varying" | "varchar" | "uuid" | "time" | "timetz" => {
-            "text"
-        }
-        name @ ("timestamp" | "timestamptz") => name,
-        _ => return declared.clone(),
-    };
-    TypeName { name: Name { text: text.to_owned(), span: declared.name.span }, args: Vec::new() }
-}
-
 fn check_unique(mut names: impl Iterator<Item = (String, Span)>) -> Result<(), SqlError> {
     let mut seen = BTreeSet::new();
     names.find(|(name, _)| !seen.insert(name.clone())).map_or(Ok(()), |(name, span)| {
@@ -219,7 +230,10 @@ impl fmt::Display for Declaration {
         let columns = self.columns.iter().map(|(name, ty)| {
             let args = list(ty.args.iter().map(u32::to_string).collect()).unwrap_or_default();
             let constraint = if self.not_null.contains(name) { " NOT NULL" } else { "" };
-            format!("{} {}{args}{constraint}", quoted(name), ty.name.text)
+            let element = ty.element();
+            let brackets = if element.is_some() { "[]" } else { "" };
+            let ty = &element.as_ref().unwrap_or(ty).name.text;
+            format!("{} {ty}{args}{brackets}{constraint}", quoted(name))
         });
         let key = list(self.primary_key.iter().map(|name| quoted(name)).collect());
         write!(f, "CREATE TABLE {} ", quoted(&self.name))?;

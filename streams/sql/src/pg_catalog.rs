@@ -79,19 +79,14 @@ static RELATIONS: [Relation; 9] = [
         columns: "oid bigint, typname text, typnamespace bigint, typtype text, typdelim text, \
             typarray bigint, typinput text",
         rows: Rows::Constant(|| {
-            let row = |ty: ColumnType| {
-                let name = ty.internal_name();
-                json!([
-                    ty.oid(),
-                    name,
-                    CATALOG_OID,
-                    "b",
-                    ",",
-                    ty.array().oid(),
-                    format!("{name}_in")
-                ])
+            let rows = |ty: ColumnType| {
+                let (name, array) = (ty.internal_name(), ty.array().oid());
+                [
+                    json!([ty.oid(), name, CATALOG_OID, "b", ",", array, format!("{name}_in")]),
+                    json!([array, format!("_{name}"), CATALOG_OID, "b", ",", 0, "array_in"]),
+                ]
             };
-            ColumnType::scalars().map(row).collect()
+            ColumnType::scalars().flat_map(rows).collect()
         }),
     },
     Relation {
@@ -124,9 +119,14 @@ static RELATIONS: [Relation; 9] = [
     Relation {
         name: "information_schema.columns",
         columns: "table_catalog text, table_schema text, table_name text, column_name text, \
-            ordinal_position integer, is_nullable text, data_type text",
+            ordinal_position integer, is_nullable text, data_type text, udt_name text",
         rows: Rows::PerColumn(|table, position, column| {
-            json!([DATABASE, SCHEMA, table.name, column.name, position, "YES", column.ty.name()])
+            let (ty, own) = (column.ty, column.ty.internal_name());
+            let (name, own) = match ty {
+                ColumnType::Array(_) => ("ARRAY", format!("_{own}")),
+                _ => (ty.name(), own.to_owned()),
+            };
+            json!([DATABASE, SCHEMA, table.name, column.name, position, "YES", name, own])
         }),
     },
 ];

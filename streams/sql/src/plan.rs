@@ -7,6 +7,7 @@
 //! another statement with the same groups finds their state.
 
 mod advice;
+mod case;
 mod conditions;
 mod correlation;
 mod declared;
@@ -15,6 +16,7 @@ mod flows;
 mod from;
 mod group;
 pub(crate) mod index;
+pub(crate) mod inference;
 mod join;
 mod join_order;
 mod keys;
@@ -31,6 +33,7 @@ mod schemas;
 mod scope;
 mod secrets;
 mod select;
+mod shapes;
 mod since;
 mod sizes;
 mod sources;
@@ -182,6 +185,7 @@ struct Binder<'a> {
     /// The queries of `WITH` that are visible, the innermost last.
     with: Vec<&'a (Name, Query)>,
     columns: Vec<Column>,
+    shapes: shapes::Shapes,
     reads: Vec<Input>,
     fields: NamedFields,
     uses: Uses,
@@ -287,6 +291,7 @@ impl<'a> Binder<'a> {
             looking_up: Vec::new(),
             with: Vec::new(),
             columns: Vec::new(),
+            shapes: shapes::Shapes::default(),
             reads: Vec::new(),
             fields: NamedFields::new(),
             uses: Uses::default(),

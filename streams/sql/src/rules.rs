@@ -3,10 +3,13 @@
 //! A statement is stored as text, with the number of its dialect. The binder and the lowering never compare
 //! that number, but test named flags. The flags of a released dialect must never change.
 
+use crate::ast::{CreateTable, Expr, ExprKind, Name};
 use crate::catalog::{Catalog, FIRST_DIALECT, SECOND_DIALECT, StatementOrigin};
+use crate::declaration::Declaration;
+use crate::error::{SqlError, SqlState};
 
 /// The rules by which a statement is bound and lowered. Dialect 1 has none of these flags.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "independent rules")]
 pub(crate) struct Rules {
     // The language: which statements are valid, and what they mean.
@@ -30,6 +33,14 @@ pub(crate) struct Rules {
     pub(crate) allows_null_key: bool,
     /// Materialized views are allowed, and so is each query that such a view can have.
     pub(crate) has_materialized_views: bool,
+    /// Values whose types are certain behave as in PostgreSQL, and there are UUIDs and typed arrays.
+    pub(crate) has_typed_values: bool,
+    /// A name without quotes can mean the only known name that differs in case.
+    pub(crate) ignores_case: bool,
+    /// `public.t` and `vltava.public.t` always mean `t`.
+    pub(crate) has_schemas: bool,
+    /// The plain name of a compacted topic means its table.
+    pub(crate) reads_compacted_as_table: bool,
 
     // The plan: its operators, its stores, and the records that it writes.
     /// A value keeps its union branch, its message and its precision, or is rejected. Otherwise, see
@@ -101,6 +112,10 @@ impl Rules {
             starts_weeks_on_monday: language >= 2,
             allows_null_key: language >= 2,
             has_materialized_views: language >= 3,
+            has_typed_values: language >= 3,
+            ignores_case: language >= 3,
+            has_schemas: language >= 3,
+            reads_compacted_as_table: language >= 3,
 
             preserves_types: plan >= 2,
             distinguishes_quoted_fields: plan >= 2,
@@ -120,5 +135,36 @@ impl Rules {
             groups_below_joins: plan >= 3,
             keeps_spellings: plan >= 3,
         }
+    }
+}
+
+impl Declaration {
+    /// Checks a new `CREATE TABLE` by the rules of the catalog's dialect.
+    pub fn in_dialect(create: &CreateTable, catalog: &dyn Catalog) -> Result<Self, SqlError> {
+        let rules = Rules::of_query(catalog);
+        let mut create = create.clone();
+        let span = create.name.span;
+        for name in create.primary_key.iter_mut().filter(|_| rules.ignores_case) {
+            if let Some(other) = name.respelled(create.columns.iter().map(|it| it.0.text.as_str()))
+            {
+                *name = other;
+            }
+        }
+        if rules.has_typed_values
+            && create.columns.iter().any(|(_, ty)| ty.name.text == "uuid")
+            && !create.options.iter().any(|(name, _)| name.text.eq_ignore_ascii_case("uuids"))
+        {
+            let value = Expr { kind: ExprKind::Text("checked".to_owned()), span };
+            create.options.push((Name { text: "uuids".to_owned(), span }, value));
+        }
+        let table = Self::new(&create)?;
+        if table.has_new_types() && !rules.has_typed_values {
+            let message = "a table needs dialect 3 for arrays and for checked UUIDs";
+            let help = "write jsonb or text, or select dialect 3 with the setting sql.dialect";
+            return Err(
+                SqlError::new(span, message, help).with_state(SqlState::FeatureNotSupported)
+            );
+        }
+        Ok(table)
     }
 }

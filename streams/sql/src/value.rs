@@ -5,6 +5,7 @@
 //! what does not fit is a [`Failure`], which rejects the record.
 
 mod arena;
+pub(crate) mod array;
 mod cutoff;
 mod decimal;
 pub(crate) mod encoding;

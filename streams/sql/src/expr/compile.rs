@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::aggregate::{AGGREGATES, Aggregate};
 use super::canonical::{canonical, children};
-use super::cast::Type;
-use super::functions::{self, Args, Body, Function, Param, json};
+use super::cast::Cast;
+use super::functions::{self, Args, Body, Function, Param, json, number};
+use super::typing::{self, Operation, Typing};
 use super::{Call, Label, Program, Run, Step, operators};
 use crate::ast::{self, BinaryOperator, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError, SqlState};
@@ -30,6 +31,11 @@ pub(crate) trait Scope {
     /// Counts the memory of a compiled regular expression, and fails if the statement has too much.
     fn charge_bytes(&mut self, _span: Span, _bytes: usize) -> Result<(), SqlError> {
         Ok(())
+    }
+
+    /// How the types of its operands change a node. It is asked after those are compiled.
+    fn typing(&mut self, expr: &Expr) -> Result<Typing, SqlError> {
+        Typing::untyped(expr)
     }
 
     /// What a path starts with, and how many of its names that takes. The rest are fields of that value.
@@ -246,6 +252,16 @@ impl Code {
         self.folded(call, args)
     }
 
+    fn cast(self, to: Cast, is_try: bool, value: Self) -> Result<Self, SqlError> {
+        self.unary(Arc::new(move |values, arena| to.apply(values[0], is_try, arena)), value)
+    }
+
+    /// The same expression with a cast that it does not show.
+    fn converted(self, to: Option<Cast>) -> Result<Self, SqlError> {
+        let Some(to) = to else { return Ok(self) };
+        Self { is_literal: false, ..self.fresh() }.cast(to, false, self)
+    }
+
     /// Like [`Code::call`], but makes the call now if all arguments are constant.
     fn folded(self, call: Call, args: Vec<Self>) -> Result<Self, SqlError> {
         let constants: Option<Vec<_>> = args.iter().map(Self::as_constant).collect();
@@ -406,9 +422,25 @@ impl Compiler<'_> {
         function: Option<&Function>,
         args: Vec<Code>,
     ) -> Result<Code, SqlError> {
-        let code = combine(expr, function, args)?;
+        let Typing { operands, operation, result } = self.scope.typing(expr)?;
+        let casts = operands.into_iter().chain(std::iter::repeat(None));
+        let args = args.into_iter().zip(casts).map(|(arg, to)| arg.converted(to));
+        let mut args = args.collect::<Result<Vec<_>, _>>()?;
+        let code = match operation {
+            None => combine(expr, function, args)?,
+            Some(Operation::Quotient) => Code::empty(expr).function(&number::QUOTIENT, args)?,
+            Some(Operation::Cast(to)) => {
+                let is_try = matches!(expr.kind, ExprKind::Cast { is_try: true, .. });
+                Code::empty(expr).cast(to, is_try, args.swap_remove(0))?
+            }
+            Some(Operation::Concat(are_arrays)) => {
+                let code = Code::empty(expr);
+                let call = code.call_of(typing::concat(are_arrays), &[], &args, false);
+                code.folded(call, args)?
+            }
+        };
         self.scope.charge_bytes(expr.span, code.regex_bytes)?;
-        Ok(code)
+        code.converted(result)
     }
 
     fn path(&mut self, expr: &Expr, path: &[Name]) -> Result<Code, SqlError> {
@@ -446,18 +478,8 @@ fn combine(
         (ExprKind::Or(_), _) => return code.logic(true, args),
         (ExprKind::Case { value, .. }, _) => return code.case(value.is_some(), args),
         (ExprKind::In { .. }, _) => return code.membership(args),
-        (ExprKind::Cast { value, to, is_try }, _) => {
-            if let (ExprKind::Parameter(_), Some(element), false) =
-                (&value.kind, to.element(), *is_try)
-            {
-                let to = Type::named(&element)?;
-                let run: Run = Arc::new(move |values, arena| to.cast_elements(values[0], arena));
-                return code.unary(run, args.swap_remove(0));
-            }
-            let to = Type::named(to)?;
-            let is_try = *is_try;
-            let run: Run = Arc::new(move |values, arena| to.cast(values[0], is_try, arena));
-            return code.unary(run, args.swap_remove(0));
+        (ExprKind::Cast { to, is_try, .. }, _) => {
+            return code.cast(Cast::named(to)?, *is_try, args.swap_remove(0));
         }
         (ExprKind::Call(call), _) if call.name.text == "coalesce" => return code.coalesce(args),
         (ExprKind::Call(call), _) if call.name.text == "reject" => {

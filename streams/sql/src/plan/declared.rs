@@ -10,8 +10,9 @@ use super::types::field_of;
 use super::{Binder, Relation, Rows, hash};
 use crate::ast::{CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::debezium::{Logical, Logicals};
-use crate::declaration::{Declaration, cast_to};
+use crate::declaration::Declaration;
 use crate::error::{Span, SqlError};
+use crate::pg_catalog::names::defined_name;
 
 impl Binder<'_> {
     fn find_declaration(&self, name: &str, span: Span) -> Result<Option<Declaration>, SqlError> {
@@ -19,21 +20,35 @@ impl Binder<'_> {
         self.catalog.declaration(name).map_err(|reason| SqlError::new(span, reason, help))
     }
 
-    /// The declaration for a name in `FROM`. A marked topic gets one if it is read by its plain name, so that
-    /// a stored statement does not depend on the mark.
+    /// The declaration for a name in `FROM`. A marked or compacted topic gets one if it is read by its plain
+    /// name, so that a stored statement does not depend on its settings. The statement stores it under the name
+    /// as it is written, so a later topic with that spelling changes nothing either.
     pub(super) fn declaration(
         &mut self,
         name: &str,
         reading: Reading,
-        span: Span,
+        written: &TableName,
     ) -> Result<Option<Declaration>, SqlError> {
+        let span = written.span;
         if !self.rules.reads_declarations {
             return Ok(None);
         }
-        let is_marked = reading == Reading::Records
-            && !self.catalog.origin().is_stored
-            && self.catalog.topic(name).is_some_and(|it| it.is_table);
-        let mut found = self.find_declaration(name, span)?;
+        let is_new = !self.catalog.origin().is_stored;
+        let defined = is_new.then(|| defined_name(name, written, self.catalog)).flatten();
+        let defined = defined.as_deref().unwrap_or(name);
+        let mut found = self.find_declaration(defined, span)?;
+        let is_plain = reading == Reading::Records && is_new && found.is_none();
+        let mut is_marked = is_plain && self.catalog.topic(name).is_some_and(|it| it.is_table);
+        if is_plain
+            && !is_marked
+            && self.rules.reads_compacted_as_table
+            && self.catalog.is_compacted(name)
+        {
+            self.note_change(span, || {
+                format!("`{name}` means the rows of the compacted topic, and not its records")
+            });
+            is_marked = true;
+        }
         if let Some(table) = &mut found {
             // Reading ignores `NOT NULL`, so changing it must not require a rebuild.
             table.not_null.clear();
@@ -107,12 +122,13 @@ impl Binder<'_> {
         }
         let path = |name: &str| [Name { text: name.to_owned(), span }];
         let mut names = Names::new(self, std::slice::from_ref(relation), rows.time);
+        names.reads_declaration = true;
         let mut items = Vec::new();
         for (name, ty) in &table.columns {
             // With the alias, the name cannot mean a column of an outer query.
             let kind = ExprKind::Path([path(&table.topic), path(name)].concat());
             let value = Box::new(Expr { kind, span });
-            let kind = ExprKind::Cast { value, to: cast_to(ty), is_try: false };
+            let kind = ExprKind::Cast { value, to: table.cast_to(ty), is_try: false };
             items.push((Some(name.clone()), names.slot(&Expr { kind, span }, &mut rows.node.ops)?));
         }
         if table.has_all_columns() {
@@ -230,6 +246,8 @@ impl Names<'_, '_> {
     pub(super) fn is_declared(&self, expr: &Expr) -> bool {
         let ExprKind::Path(path) = &expr.kind else { return false };
         let [name] = &path[..] else { return false };
+        let known = self.relations.iter().flat_map(|it| &it.items).filter_map(|it| it.0.as_deref());
+        let name = self.binder.spelled(name, known);
         let mut declared = self.binder.uses.tables.values().flat_map(|it| &it.columns);
         let mut items = self.relations.iter().flat_map(|it| &it.items);
         declared.any(|(own, _)| *own == name.text)
@@ -251,7 +269,7 @@ impl Names<'_, '_> {
         let element = self.binder.column(&format!("({text})"));
         self.binder.columns[element].flows = Some(self.flows(object, &|_| 0));
         self.binder.columns[element].ty = self.type_of(object, &|_| 0);
-        self.note_shape(element, object, &|_| 0);
+        self.note_shape(element, object);
         ops.push(Op::Unnest { element, array, keeps_empty: false, number: None });
         Ok(element)
     }

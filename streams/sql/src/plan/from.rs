@@ -10,7 +10,7 @@ use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Wind
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind, TableName};
 use crate::error::{Span, SqlError, SqlState, closest};
-use crate::pg_catalog::names::{catalog_relation, check_in_pipeline, without_schema};
+use crate::pg_catalog::names::{catalog_relation, name_in_pipeline, without_schema};
 use crate::pg_catalog::{self, is_catalog_topic};
 
 /// Each function, with its use.
@@ -163,7 +163,9 @@ impl<'a> Binder<'a> {
 
     /// A query of `WITH`, or a topic.
     fn named(&mut self, name: &TableName) -> Result<Joined, SqlError> {
-        let Some(at) = self.with.iter().rposition(|(own, _)| own.text == name.text) else {
+        let known = self.with.iter().map(|(own, _)| own.text.as_str());
+        let text = self.spelled(&Name { text: name.text.clone(), span: name.span }, known).text;
+        let Some(at) = self.with.iter().rposition(|(own, _)| own.text == text) else {
             return self.scan(name, Reading::Records, None);
         };
         // It sees only the queries before it.
@@ -173,7 +175,7 @@ impl<'a> Binder<'a> {
         let mut joined = self.subquery(query)?;
         self.enclosing.extend(inner);
         self.with.extend(later);
-        joined.relations[0].alias = Some(name.text.clone());
+        joined.relations[0].alias = Some(text);
         Ok(joined)
     }
 
@@ -186,15 +188,21 @@ impl<'a> Binder<'a> {
     ) -> Result<Joined, SqlError> {
         let span = written.span;
         let (name, table) = if self.now.is_none() {
-            check_in_pipeline(written, self.catalog)?;
-            (written.text.clone(), self.declaration(&written.text, reading, span)?)
+            let name = name_in_pipeline(written, self.catalog)?;
+            if name != written.text {
+                self.note_change(span, || {
+                    format!("`{}` means {name}, and not a topic with this prefix", written.text)
+                });
+            }
+            let table = self.declaration(&name, reading, written)?;
+            (name, table)
         } else if let Some(found) = catalog_relation(written, self.catalog)? {
             let name = written.text.rsplit('.').next().unwrap_or(&written.text);
             self.qualified.insert(format!("pg_catalog.{name}"));
             (name.to_owned(), Some(found.declaration()))
         } else {
             let name = without_schema(written, self.catalog)?.text;
-            let table = self.declaration(&name, reading, span)?;
+            let table = self.declaration(&name, reading, written)?;
             (name, table)
         };
         if name != written.text {
@@ -395,6 +403,7 @@ impl<'a> Binder<'a> {
     pub(super) fn timed(&mut self, mut joined: Joined, expr: &Expr) -> Result<Joined, SqlError> {
         let rows = &mut joined.rows;
         let time = Names::new(self, &joined.relations, rows.time).slot(expr, &mut rows.node.ops)?;
+        let time = self.as_instant((time, expr.span), &mut rows.node.ops)?;
         Names::new(self, &joined.relations, rows.time).note_event_time(expr);
         let rows = joined.rows;
         if time == rows.time {
@@ -445,7 +454,7 @@ impl<'a> Binder<'a> {
         let (array, text) = left.names(self).program(value)?;
         let element = self.column(&format!("unnest({text})"));
         self.columns[element].time_kind = left.names(self).item_time_kind(value);
-        left.names(self).note_element_shape(element, value);
+        let time_type = left.names(self).note_element_shape(element, value);
         self.columns[element].flows =
             Some(left.names(self).flows(value, &|_| 0).member(&Step::Item));
         if let Some(Type::Array(item)) = left.names(self).type_of(value, &|_| 0).as_deref() {
@@ -458,6 +467,10 @@ impl<'a> Binder<'a> {
         });
         left.rows.rank = None;
         left.rows.node.ops.push(Op::Unnest { element, array, keeps_empty, number });
+        let element = match time_type {
+            Some(ty) => self.cast_column((element, span), ty, &mut left.rows.node.ops)?,
+            None => element,
+        };
         if let Some(name) = join.relation.columns.get(1) {
             return Err(SqlError::new(name.span, "UNNEST has one column", "remove this name"));
         }

@@ -33,6 +33,9 @@ impl Binder<'_> {
         if self.rules.has_weights && rows.table.is_some() {
             (rows, key) = self.keyed_result(rows, relation.key, named);
         }
+        let time = relation.items.iter().zip(&spans).find(|it| it.0.0.as_deref() == Some("_time"));
+        let time = time.filter(|_| create.is_some()).map(|(item, span)| (item.1, *span));
+        let time = time.map(|it| self.as_instant(it, &mut rows.node.ops)).transpose()?;
         let is_copy = self.make_copy(&mut rows);
         let mut output = Output {
             fields: Vec::new(),
@@ -64,7 +67,7 @@ impl Binder<'_> {
         for ((name, slot), span) in relation.items.into_iter().zip(spans) {
             match name.as_deref().filter(|_| create.is_some()) {
                 Some("_key") => set_key(&mut output, slot, span)?,
-                Some("_time") => output.time = Some(slot),
+                Some("_time") => output.time = time,
                 Some("_headers") => output.headers = Some(slot),
                 Some("_topic") => self.set_topic(&mut output, slot, span)?,
                 Some(name @ ("_partition" | "_offset" | "_value")) => {
@@ -81,6 +84,7 @@ impl Binder<'_> {
                 }
             }
         }
+        self.uses.column_types = output.fields.iter().map(|it| self.certain_type(it.1)).collect();
         if let Some(create) = create {
             self.bind_target(create, &mut output, &mut rows.node, &field_spans)?;
             self.choose(&rows.node)?;

@@ -3,20 +3,21 @@
 //! A query is first bound without arguments, only to find its [`Signature`]. Each execution binds it again,
 //! with the arguments as constants, and with the same fields for each `*`.
 
-mod shapes;
+mod operands;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Binder;
+use super::inference::{Basis, unquoted, written_time};
 use super::scope::Names;
 use super::select::{BYTES_PER_WORK, SUFFIX, Selected, unique_field};
 use super::tree::{Member, Slot};
 use crate::ast::{Expr, ExprKind, Limit, Query, SelectItem};
 use crate::column::{Column, ColumnType, Shape};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::{Binding, Program, children, column_name, compile, no_parameter, to_bool};
+use crate::expr::{Binding, Program, children, column_name, compile, no_parameter};
 use crate::value::time::Written;
-use crate::value::{Decimal, OwnedValue, Value, with_arena};
+use crate::value::{OwnedValue, Value};
 
 /// The functions that become constants, and may have other values in the next execution.
 const VARYING: [&str; 3] = ["now", "current_date", "current_setting"];
@@ -55,9 +56,8 @@ pub(crate) enum Purpose<'a> {
 #[derive(Clone)]
 pub(crate) struct Inferred {
     parameters: Vec<Option<ColumnType>>,
-    slots: HashMap<Slot, Shape>,
     /// The results of functions and operators. Whether such a time has a zone may be a guess.
-    computed: BTreeSet<Slot>,
+    pub(super) computed: BTreeSet<Slot>,
     literals: TypedLiterals,
 }
 
@@ -66,7 +66,6 @@ impl Inferred {
     pub(crate) fn new(parameters: &[Option<ColumnType>]) -> Self {
         Self {
             parameters: parameters.to_vec(),
-            slots: HashMap::new(),
             computed: BTreeSet::new(),
             literals: TypedLiterals::new(),
         }
@@ -91,6 +90,17 @@ impl Inferred {
 impl Purpose<'_> {
     pub(super) fn parameter_slots(&self) -> usize {
         if let Self::Reuse(signature) = self { signature.parameters.len() } else { 0 }
+    }
+
+    /// `None` if it is not known yet.
+    pub(super) fn parameter_type(&mut self, number: u16) -> Option<ColumnType> {
+        match self {
+            Self::Plain => None,
+            Self::Describe(inferred) => *inferred.parameter(number),
+            Self::Execute(signature, _) | Self::Reuse(signature) => {
+                signature.parameters.get(usize::from(number) - 1).copied()
+            }
+        }
     }
 
     pub(super) fn argument(&self, number: u16, span: Span) -> Result<&OwnedValue, SqlError> {
@@ -203,8 +213,7 @@ impl Names<'_, '_> {
                 Value::Null,
             )]))));
         }
-        self.infer_parameters(expr);
-        self.note_time_literals(expr);
+        self.note_operands(expr);
         Ok(None)
     }
 }
@@ -237,8 +246,11 @@ impl Binder<'_> {
                 SelectItem::Expr { expr, alias: None } if expr.span == *span => Some(label(expr)),
                 _ => None,
             });
-            let name = unnamed.or(field.split(SUFFIX).next()).unwrap_or_default().to_owned();
-            signature.columns.push(Column { name, field, ty: self.shape(*slot).column_type() });
+            // The field has the spelling of the column's definition.
+            let own = field.split(SUFFIX).next().unwrap_or_default();
+            let name = unnamed.filter(|it| !it.eq_ignore_ascii_case(own)).unwrap_or(own).to_owned();
+            let ty = self.shape(*slot, Basis::Sampled).column_type();
+            signature.columns.push(Column { name, field, ty });
         }
         if let Purpose::Describe(inferred) = &self.purpose {
             let types = inferred.parameters.iter().map(|ty| ty.unwrap_or(ColumnType::Text));
@@ -252,7 +264,8 @@ impl Binder<'_> {
     fn fields_of(&mut self, object: Slot) -> Option<Vec<String>> {
         let parts = self.columns[object].parts.clone();
         if parts.is_empty() {
-            let Shape::Object { fields, is_complete: true } = self.shape(object) else {
+            let Shape::Object { fields, is_complete: true } = self.shape(object, Basis::Sampled)
+            else {
                 return None;
             };
             return Some(fields.iter().map(|(name, _)| name.clone()).collect());
@@ -321,37 +334,6 @@ impl Signature {
     pub fn add_column(&mut self, name: &str, ty: ColumnType) {
         let field = unique_field(name, self.columns.len());
         self.columns.push(Column { name: name.to_owned(), field, ty });
-    }
-}
-
-/// The value of a text in quotes as a number, a boolean or JSON. Some drivers quote all arguments.
-fn unquoted(expr: &Expr, ty: ColumnType) -> Option<Value<'_>> {
-    let ExprKind::Text(text) = &expr.kind else { return None };
-    match ty {
-        ColumnType::Boolean => to_bool(Value::Text(text)).map(Value::Bool),
-        ColumnType::Array(_) => (text == "{}").then_some(Value::Json("[]")),
-        ColumnType::Jsonb => {
-            let is_json = with_arena(|arena| {
-                matches!(Value::parse_json(text.as_bytes(), arena), Ok(Value::Json(_)))
-            });
-            is_json.then_some(Value::Json(text.trim_ascii()))
-        }
-        _ => ty.wider(ColumnType::Numeric).and_then(|_| Decimal::parse(text)).map(Value::Number),
-    }
-}
-
-/// The time in a quoted text, which may be cast to a type without a zone.
-fn written_time(expr: &Expr) -> Option<Value<'_>> {
-    match &expr.kind {
-        ExprKind::Text(text) => Value::Text(text).to_time(),
-        ExprKind::Cast { value, to, .. } => written_time(value).filter(|time| {
-            matches!(
-                (time, ColumnType::named(to)),
-                (Value::Date(_), Some(ColumnType::Date))
-                    | (Value::Date(_) | Value::Local(_), Some(ColumnType::Timestamp))
-            )
-        }),
-        _ => None,
     }
 }
 

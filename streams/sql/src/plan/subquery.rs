@@ -149,7 +149,7 @@ impl Names<'_, '_> {
                 .with_state(SqlState::FeatureNotSupported));
         };
         let operands = children(expr).into_iter().map(|it| self.program(it));
-        let operands = operands.collect::<Result<Vec<_>, _>>()?;
+        let mut operands = operands.collect::<Result<Vec<_>, _>>()?;
         let text = self.describe(expr);
         let binder = &mut *self.binder;
         let first_read = binder.reads.len();
@@ -158,9 +158,9 @@ impl Names<'_, '_> {
         {
             binder.tested.push(only.span);
         }
-        let (Selected { rows, relation, .. }, parameters) =
+        let (Selected { mut rows, relation, .. }, parameters) =
             binder.enclosed(&subquery.query, self.relations, self.time)?;
-        let items = relation.items;
+        let mut items = relation.items;
         let wanted = operands.len().max(1);
         if subquery.kind != SubqueryKind::Exists
             && (items.len() != wanted || items.iter().any(|(name, _)| name.is_none()))
@@ -172,6 +172,12 @@ impl Names<'_, '_> {
                 format!("select exactly {wanted}, without *"),
             ));
         }
+        if let SubqueryKind::Any { values, operator } = &subquery.kind {
+            for ((value, own), (_, column)) in values.iter().zip(&mut operands).zip(&mut items) {
+                self.compare_with_column((value, own), *operator, (column, &mut rows.node.ops))?;
+            }
+        }
+        let binder = &mut *self.binder;
         let result = binder.hidden_column(&text);
         binder.columns[result].ty = Some(Type::Boolean.into());
         let mut program = Program::slot(result);

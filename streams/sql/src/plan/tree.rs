@@ -18,6 +18,7 @@ use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows, Timestamp};
 use super::options::Options;
 use crate::ast::Name;
 use crate::catalog::{Choices, Sample};
+use crate::column::ColumnType;
 use crate::declaration::{Declaration, Decoding};
 use crate::error::Span;
 use crate::expr::{Aggregate, Program, TimeKind};
@@ -94,6 +95,10 @@ pub(crate) struct Uses {
     pub(crate) ignores_order: bool,
     /// The other warnings that need no records.
     pub(crate) warnings: BTreeSet<String>,
+    /// See [`Plan::column_types`](crate::Plan::column_types).
+    pub(crate) column_types: Vec<Option<ColumnType>>,
+    /// What would mean something else in dialect 2, by its line and column.
+    pub(crate) changes: BTreeMap<(u32, u32), String>,
     /// See [`Plan::names_types`](crate::Plan::names_types).
     pub(crate) names_types: Option<Span>,
     /// See [`Plan::schemas`](crate::Plan::schemas).

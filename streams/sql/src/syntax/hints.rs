@@ -145,7 +145,11 @@ const HINTS: &[(&str, &str, &str)] = &[
     ("&&|!", "such operator", "write AND, OR or NOT"),
     ("&|<<|>>|#|@|~", "such operator", "use arithmetic, such as div(flags, 4) % 2"),
     ("`", "quoting with `", "write a name in \" quotes, and a text in ' quotes"),
-    ("[ ]", "type of arrays in this place", "write jsonb, or leave the cast out"),
+    (
+        "[ ]",
+        "type of arrays in this place",
+        "write a plain type with one dimension, such as numeric[]",
+    ),
     (". *", "* in this place", "name the fields, such as address.city"),
     ("{", "literal for objects", "write jsonb_build_object('name', value)"),
 ];

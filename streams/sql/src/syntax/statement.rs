@@ -212,6 +212,9 @@ impl Cursor<'_> {
             if !self.eat("WITHOUT TIME ZONE") && self.eat("WITH TIME ZONE") {
                 name.text.push_str("tz");
             }
+            if self.eat("[ ]") {
+                name.text.push_str("[]");
+            }
             table.columns.push((column.clone(), TypeName { name, args }));
             let is_required = self.eat("NOT NULL");
             if !self.eat("PRIMARY KEY") {

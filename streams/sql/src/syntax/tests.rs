@@ -114,7 +114,7 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("SELECT CAST(a int)", "int", "AS"),
         ("SELECT CASE WHEN a THEN b FROM t", "FROM", "END"),
         ("SELECT lower(a FROM t", "FROM", ")"),
-        ("SELECT a::int[]", "[", "jsonb"),
+        ("SELECT a::numeric(5, 2)[]", "[", "numeric[]"),
         ("SELECT a > ANY(b)", ">", "= ANY"),
         ("SELECT sum(a) FILTER (b)", "FILTER", "semicolon"),
         ("SELECT sum(a) OVER (ORDER BY b GROUPS 1 PRECEDING)", "GROUPS", "ROWS or RANGE"),

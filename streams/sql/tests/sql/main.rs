@@ -35,6 +35,7 @@ mod spill;
 mod support;
 mod syntax;
 mod tables;
+mod types;
 mod warnings;
 mod workers;
 mod writes;

@@ -44,6 +44,7 @@ pub(crate) struct Cluster {
     /// The topics that have another size than their records, or an unknown one.
     pub(crate) sizes: BTreeMap<&'static str, Option<TopicSize>>,
     pub(crate) choices: Option<Choices>,
+    pub(crate) compacted: Vec<String>,
     pub(crate) is_stored: bool,
     pub(crate) has_first_dialect: bool,
     pub(crate) has_third_dialect: bool,
@@ -61,6 +62,10 @@ impl Sink for Unreachable {
 impl Catalog for Cluster {
     fn topic(&self, name: &str) -> Option<TopicInfo> {
         self.topics.get(name).copied()
+    }
+
+    fn is_compacted(&self, topic: &str) -> bool {
+        self.compacted.iter().any(|it| it == topic)
     }
 
     fn may_read(&self, _: &str) -> bool {
@@ -190,7 +195,7 @@ impl Cluster {
             Statement::Select { query, emit_changes } => {
                 Plan::of_query(query, *emit_changes, NOW, self).map(Some)
             }
-            Statement::CreateTable(create) => Declaration::new(create).map(|_| None),
+            Statement::CreateTable(create) => Declaration::in_dialect(create, self).map(|_| None),
             Statement::Explain(statement) => self.plan(statement),
             _ => Ok(None),
         }

@@ -71,7 +71,10 @@ impl Names<'_, '_> {
         let mut qualify = Qualify::default();
         let Some(all) = &select.qualify else { return Ok(qualify) };
         let used = aliases(select).filter(|it| has_name(all, it.1));
-        let used = used.map(|(expr, name)| self.program(expr).map(|it| (name.to_owned(), it.0)));
+        let used = used.map(|(expr, name)| {
+            let (program, _) = self.program(expr)?;
+            Ok::<_, SqlError>((name.to_owned(), (program, self.certain_shape(expr))))
+        });
         self.aliases = used.collect::<Result<_, _>>()?;
         for expr in conjuncts(all) {
             qualify.conditions.push(self.condition(expr)?);
