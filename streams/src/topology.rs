@@ -33,7 +33,7 @@ use crate::task::resources::paged::PAGE_ROWS;
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;
-use crate::topology::limits::Limits;
+use crate::topology::limits::{Limits, OnDeleted};
 use crate::topology::plan::{BuildError, Plan, PlanNode, Store};
 use crate::topology::sink::SinkNode;
 use crate::topology::stream::Stream;
@@ -90,6 +90,7 @@ pub struct Program {
     pub(crate) page_rows: usize,
     rewrite: Option<Rewrite>,
     pub(crate) seal: Option<Seal>,
+    pub(crate) on_deleted: Option<OnDeleted>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
     has_state: bool,
@@ -324,6 +325,7 @@ impl Topology {
             page_rows: PAGE_ROWS,
             rewrite: plan.rewrite.take(),
             seal: plan.seal.take(),
+            on_deleted: plan.on_deleted.take(),
             is_at_least_once: self.is_at_least_once,
             forgotten: self.forgotten.clone(),
         })

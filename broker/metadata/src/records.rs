@@ -252,7 +252,10 @@ impl MetadataRecord {
     )]
     pub fn since(&self) -> ClusterVersion {
         let of_fields = match self {
-            Self::Statement { name: _, state: Some(state) } if state.dialect >= 3 => {
+            Self::Statement { name: _, state: Some(state) }
+                if state.dialect >= 3
+                    || !(state.uses.starts.is_empty() && state.uses.derived.is_empty()) =>
+            {
                 ClusterVersion::V7
             }
             Self::Statement { name: _, state: Some(state) }

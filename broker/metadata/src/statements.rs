@@ -100,6 +100,23 @@ pub struct Uses {
     /// The timestamps of its results may be arbitrarily old. So outputs are created without a retention time,
     /// which would delete them at once.
     pub has_old_timestamps: bool,
+    /// Where the state of a statement whose result is a table began in each input. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub starts: BTreeMap<String, InputStart>,
+    /// The inputs that were the tables of other statements when it was created. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub derived: BTreeSet<String>,
+}
+
+/// The first records of an input that a statement may have read.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InputStart {
+    pub id: TopicId,
+    /// By partition. Further partitions began at 0.
+    pub offsets: Vec<Offset>,
+    /// Whether the statement forgets the records of this topic if the topic is deleted.
+    pub follows_deletion: bool,
 }
 
 /// The names that the newest records of a topic had when a statement was created.
@@ -113,10 +130,11 @@ pub struct Sampled {
 }
 
 impl Uses {
-    /// The size of its declarations and samples.
+    /// The size of its declarations, samples and offsets.
     pub(crate) fn copied_bytes(&self) -> usize {
         let names = self.samples.values().flat_map(|it| it.fields.iter().chain(&it.key));
-        self.tables.values().chain(names).map(String::len).sum()
+        let offsets: usize = self.starts.values().map(|it| size_of_val(&it.offsets[..])).sum();
+        self.tables.values().chain(names).map(String::len).sum::<usize>() + offsets
     }
 
     /// Whether the statement may write to a topic.

@@ -1,5 +1,6 @@
 //! Runs the statements of a request, one after the other.
 
+mod confirmation;
 mod index;
 pub(super) mod prepared;
 pub(super) mod write;
@@ -13,7 +14,7 @@ use vltava_findings::text::{self, plural};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ids::Offset;
 use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement, TableName};
-use vltava_sql::response::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
+use vltava_sql::response::{Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
 use vltava_sql::{Catalog, Declaration, FIRST_DIALECT, Input, Plan, Span, SqlError, SqlState};
 use vltava_statements::{Created, StatementError};
@@ -43,6 +44,7 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
     if statements.iter().any(|it| matches!(it, Statement::Session(_))) {
         return Err(needs_connection());
     }
+    confirmation::check_loss_is_accepted(request)?;
     let first = request.confirmed.as_ref().map_or(0, |confirmed| confirmed.statement);
     if first > 0 && first >= statements.len() {
         return Err(Stop::failed(
@@ -101,7 +103,12 @@ impl<'a> Runner<'a> {
             _ if !is_protected(self.session.access()) => Err(unprotected()),
             Statement::Insert(_) | Statement::Delete(_) => self.write(statement),
             Statement::CreatePipeline(create) => return self.create(index, create),
-            Statement::DropPipeline { name, if_exists } => self.drop_pipeline(name, *if_exists),
+            Statement::DropPipeline { name, if_exists } => {
+                if let Some(question) = self.confirm_drop(index, &[&name.text])? {
+                    return Ok(Some(question));
+                }
+                self.drop_pipeline(name, *if_exists)
+            }
             Statement::CreateTable(create) => self.create_table(create),
             Statement::DropTable { name, if_exists } => self.drop_table(name, *if_exists),
             Statement::CreateIndex { table, columns } => self.create_index(table, columns),
@@ -451,8 +458,7 @@ impl<'a> Runner<'a> {
     }
 
     fn create(&mut self, index: usize, create: &CreatePipeline) -> Result<Option<Line>, Stop> {
-        let confirmed = self.request.confirmed.as_ref().filter(|it| it.statement == index);
-        let token = confirmed.map(|confirmed| confirmed.token.as_str());
+        let token = self.token(index);
         // This reads the samples. The node reports and audits an error in the statement.
         let plan = self.try_bind(&|topics| Plan::of_pipeline(create, topics))?;
         let earlier_rows = plan.as_ref().ok().and_then(|plan| self.earlier_rows(create, plan));
@@ -474,10 +480,7 @@ impl<'a> Runner<'a> {
             self.session.flush()?;
         }
         match created {
-            Created::Preview(preview) => {
-                let confirmed = Confirmation { statement: index, token: preview.token };
-                Ok(Some(Line::Confirm { changes: preview.notes, confirmed }))
-            }
+            Created::Preview(preview) => Ok(Some(confirmation::ask(index, preview))),
             Created::Done { notes, replaces } => {
                 let done = match (replaces, create.rebuild) {
                     (true, true) => "is being rebuilt",
@@ -565,6 +568,7 @@ impl<'a> Runner<'a> {
 
     fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
         let discarded = self.events_to_discard(&name.text)?;
+        let readers = self.session.sql().warning_of_drop(&name.text);
         let existed =
             self.session.complete(self.session.sql().drop_statement(name, if_exists))??;
         self.say(format!(
@@ -572,8 +576,8 @@ impl<'a> Runner<'a> {
             name.text,
             if existed { "dropped" } else { "does not exist" }
         ))?;
-        let Some(events) = discarded.filter(|_| existed) else { return Ok(()) };
-        self.session.send(&Line::Warning(format!("discarded {events}")))
+        let warnings = readers.into_iter().chain(discarded.map(|it| format!("discarded {it}")));
+        warnings.filter(|_| existed).try_for_each(|it| self.session.send(&Line::Warning(it)))
     }
 
     /// The events that wait for the workers of a statement, as a text. `None` if there are none.

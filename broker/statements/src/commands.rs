@@ -27,7 +27,6 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Fence, Statement, Uses, base_name};
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::peers::messages::StatementRequest;
-use vltava_protocol::record::batch::crc32c;
 use vltava_sql::ast::{CreatePipeline, Name, Target};
 use vltava_sql::{FIRST_DIALECT, Plan, Span, SqlError};
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest};
@@ -37,6 +36,7 @@ use super::binding::{bind_stored, uses_in};
 use super::catalog::{Samples, SqlCatalog, is_table};
 use super::compare::compare;
 use super::outputs::{creation_notes, exposure_warnings};
+use super::preview::{Effect, Preview};
 use super::requests::{ask, ask_coordinator};
 use super::system;
 use crate::stream_port::statement::output_topic;
@@ -57,27 +57,6 @@ pub enum Created {
     },
     /// Nothing was changed, because the statement would replace another one.
     Preview(Preview),
-}
-
-/// What a replacement would do.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Preview {
-    pub effect: Effect,
-    /// Sentences for the user.
-    pub notes: Vec<String>,
-    /// Confirms this preview. It is void once the pipeline, the text or the notes differ.
-    pub token: String,
-}
-
-/// What becomes of the state of a pipeline that is replaced.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Effect {
-    /// The new statement continues with all of it.
-    Continues,
-    /// It continues, but some of its results rest on the old statement.
-    ContinuesInPart,
-    /// It is computed again from the inputs, beside the old one.
-    Rebuilds,
 }
 
 /// Why a statement was not created or dropped.
@@ -190,6 +169,10 @@ impl SqlAccess<'_> {
             let continued = old.filter(|_| !create.rebuild);
             new.uses.table_layout = continued.map_or(layout, |it| it.uses.table_layout);
         }
+        new.uses.starts = match old.filter(|_| !create.rebuild) {
+            Some(continued) => continued.uses.starts.clone(),
+            None => self.input_starts(&plan).await,
+        };
         let decide = |image: &MetadataImage| define_limited(image, self.limited(), &new);
         let stored = change.commit(async |it| it.change_statement(&decide).await).await;
         let fence = stored.map_err(rejection)?;
@@ -389,8 +372,7 @@ impl SqlAccess<'_> {
             let owner = if self.metadata().sees_text(old) { owner } else { "another user" };
             notes.push(format!("Its owner changes from {owner} to {caller}."));
         }
-        let checksum = crc32c([create.text.as_str(), &notes.concat()].concat().as_bytes());
-        Ok(Preview { effect, notes, token: format!("{}-{checksum:08x}", old.revision) })
+        Ok(self.preview_replacement(create, old, plan, effect, notes).await)
     }
 
     /// How a new statement continues with the state of the old one. It is an error if it cannot.

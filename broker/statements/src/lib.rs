@@ -22,7 +22,9 @@ use vltava_node::background::housekeeping::RETRY_EVERY;
 use vltava_node::peers::request::THIS_NODE;
 
 pub use self::catalog::{Samples, SqlCatalog};
-pub use self::commands::{Created, Effect, Preview, StatementError};
+pub use self::commands::{Created, StatementError};
+pub use self::history::{Loss, Lost};
+pub use self::preview::{Effect, Preview};
 pub use self::requests::respond;
 use self::stream_port::NodeLogs;
 
@@ -31,10 +33,12 @@ mod catalog;
 mod commands;
 mod compare;
 mod differences;
+mod history;
 mod index;
 mod indexer;
 mod keeper;
 mod outputs;
+mod preview;
 mod requests;
 mod runner;
 mod secrets;

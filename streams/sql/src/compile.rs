@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use vltava_protocol::ids::RESULTS_PREFIX;
 use vltava_schemas::Schema;
 use vltava_streams::log_access::schemas::Registered;
-use vltava_streams::{BuildError, Site, Timestamp, Topology};
+use vltava_streams::{BuildError, Site, Start, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Name, Query, Target};
 use crate::catalog::{Catalog, Choices, Sample};
@@ -263,6 +263,11 @@ impl Plan {
         self.tree.output.value_encoder.as_ref().map(|encoder| encoder.registered())
     }
 
+    /// Where it begins to read its streams. Tables are always read from their beginning.
+    pub fn start(&self) -> Start {
+        self.tree.options.start
+    }
+
     /// The declarations that it was bound with, by the names that it has for them.
     pub fn tables(&self) -> &BTreeMap<String, Declaration> {
         &self.tree.uses.tables
@@ -477,8 +482,9 @@ impl Plan {
         key_columns(&self.tree.output, &self.tree.columns)
     }
 
-    /// For each of [`Self::columns`], the type that all its values certainly have. It is `None` before dialect
-    /// 3, for a `*`, for JSON, and for a value that is computed from JSON in a way that leaves its type open.
+    /// For each of [`Self::columns`], the type that all its values certainly have. It is `None` before
+    /// dialect 3, for a `*`, for JSON, and for a value that is computed from JSON in a way that leaves its
+    /// type open.
     pub fn column_types(&self) -> &[Option<ColumnType>] {
         &self.tree.uses.column_types
     }

@@ -218,7 +218,8 @@ rules! {
          restart.",
     PipelineTableChanged [Warning]:
         "The output topic of a SQL pipeline over tables was deleted or has got more partitions, so rows \
-         are missing or in the wrong partitions. The finding stays until `REBUILD` has corrected them.",
+         are missing or in the wrong partitions. The finding stays until `REBUILD` has corrected them. It is \
+         also reported if a SQL pipeline reads the table of one that was dropped.",
     PipelinePlanOutdated [Info]:
         "A SQL pipeline over tables has the plan of release 1.0, whose results can depend on the history \
          of its inputs. `REBUILD` gives it the current plan.",

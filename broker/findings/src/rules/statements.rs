@@ -44,6 +44,14 @@ fn problems(stats: &StatementStats) -> impl Iterator<Item = Problem> {
         cause: "It writes only changes, so older rows are missing or in the wrong partitions.".to_owned(),
         advice: "If its inputs still have all rows, run it as `CREATE OR REPLACE PIPELINE … REBUILD`.",
     });
+    let frozen = stats.frozen_input.get().map(|topic| Problem {
+        level: Level::Warning,
+        rule: Rule::PipelineTableChanged,
+        title: "reads a table whose pipeline was dropped".to_owned(),
+        cause: format!("No pipeline updates {} any more.", name(topic)),
+        advice: "Create a pipeline that writes that table. If it needs none, run this statement again with \
+                 `CREATE OR REPLACE`.",
+    });
     let failing = (stats.failing_rows > 0).then(|| Problem {
         level: Level::Warning,
         rule: Rule::PipelineRejects,
@@ -75,7 +83,7 @@ fn problems(stats: &StatementStats) -> impl Iterator<Item = Problem> {
         advice: "If its inputs still have all rows, run it as `CREATE OR REPLACE PIPELINE … REBUILD`.",
     });
     let joins = stats.joins.values().filter_map(unmatched);
-    [changed, failing, empty, in_1970].into_iter().flatten().chain(joins).chain(old_plan)
+    [changed, frozen, failing, empty, in_1970].into_iter().flatten().chain(joins).chain(old_plan)
 }
 
 fn unmatched(join: &JoinStats) -> Option<Problem> {

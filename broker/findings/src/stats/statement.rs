@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
 
 /// What the tasks of a SQL pipeline have noticed, on one node or on all.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -23,6 +24,9 @@ pub struct StatementStats {
     pub has_old_plan: bool,
     /// The topic of its table was deleted, or has got more partitions.
     pub has_changed_table: bool,
+    /// An input that was the table of another statement, and that no statement writes any more.
+    #[serde(skip_serializing_if = "Since::is_absent")]
+    pub frozen_input: Since<7, String>,
 }
 
 /// What a join has seen since its state began.
@@ -52,5 +56,8 @@ impl StatementStats {
         self.is_in_1970 |= part.is_in_1970;
         self.has_old_plan |= part.has_old_plan;
         self.has_changed_table |= part.has_changed_table;
+        if self.frozen_input.is_absent() {
+            self.frozen_input.clone_from(&part.frozen_input);
+        }
     }
 }
