@@ -16,6 +16,8 @@ use vltava_protocol::ids::TopicName;
 
 use super::{CHANGELOG_CONFIG, access, create, new_topic};
 
+/// 16 MiB. Only complete segments are compacted, and a query reads every record that is not.
+const TABLE_SEGMENT_BYTES: &str = "16777216";
 const REBUILT_ROWS: &[(&str, &str)] = &[("cleanup.policy", "delete")];
 /// A database needs only the newest row of a key. Deletions wait a year for one that is down, or restored.
 const DATABASE_ROWS: &[(&str, &str)] =
@@ -83,7 +85,7 @@ impl Running {
 /// input has, and compacted if it is a table.
 pub(crate) fn output_topic(uses: &Uses, name: &str) -> NewTopic {
     let configs: &[_] = if uses.table.as_deref() == Some(name) {
-        &[("cleanup.policy", "compact"), (ROWS, ROWS_TABLE)]
+        &[("cleanup.policy", "compact"), (ROWS, ROWS_TABLE), ("segment.bytes", TABLE_SEGMENT_BYTES)]
     } else if uses.has_old_timestamps {
         &[("retention.ms", "-1")]
     } else {
