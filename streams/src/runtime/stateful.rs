@@ -42,6 +42,7 @@ use crate::state::output::producer_epoch;
 use crate::task::slice::TurnLimit;
 
 mod calls;
+mod caught_up;
 mod checkpoints;
 mod deleted_topics;
 mod execution;
