@@ -477,6 +477,12 @@ impl Plan {
         self.calls.iter().map(|name| &name.text).chain(&self.writes.worker)
     }
 
+    /// The declaration with the types and the key of its table. Only a statement of dialect 3 has one, and only
+    /// if it writes a table to a topic.
+    pub fn declaration(&self) -> Option<&Declaration> {
+        self.tree.uses.result.as_ref()
+    }
+
     /// The names of the columns that make up the key of its table, if it writes them all.
     pub fn key_columns(&self) -> Option<Vec<String>> {
         key_columns(&self.tree.output, &self.tree.columns)

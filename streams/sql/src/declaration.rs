@@ -1,5 +1,7 @@
 //! What `CREATE TABLE` says about a topic. Its stored form is the text of that statement.
 
+mod derived;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -7,6 +9,14 @@ use crate::ast::{CreateTable, Expr, ExprKind, Name, Statement, TypeName};
 use crate::debezium::{Logical, Logicals};
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Cast, CastType};
+pub(crate) use derived::ResultTable;
+use derived::{DERIVED, ONE_ROW, OTHER_COLUMNS};
+
+/// The type of a column that is read like a field of JSON, without a cast.
+pub(crate) const ANY: &str = "any";
+/// The columns that every table has.
+const RECORD_PARTS: [&str; 7] =
+    ["_key", "_time", "_value", "_headers", "_topic", "_partition", "_offset"];
 
 /// The most bytes of a declaration's text. Each statement that reads the table stores a copy.
 const BYTES_MAX: usize = 16 << 10;
@@ -14,7 +24,10 @@ const BYTES_MAX: usize = 16 << 10;
 const NAME_BYTES_MAX: usize = 249;
 
 /// Each option but `topic`, with its values.
-const OPTIONS: [(&str, &[&str]); 4] = [
+const OPTIONS: [(&str, &[&str]); 7] = [
+    (DERIVED.0, &[DERIVED.1]),
+    (ONE_ROW.0, &[ONE_ROW.1]),
+    (OTHER_COLUMNS.0, &[OTHER_COLUMNS.1]),
     ("decimals", &["base64", "string"]),
     ("envelope", &["debezium"]),
     ("key_format", &["int32", "int64"]),
@@ -47,15 +60,16 @@ impl Declaration {
             table.set(name, value)?;
         }
         for (Name { text, span }, ty) in &create.columns {
-            let parts = ["_key", "_time", "_value", "_headers", "_topic", "_partition", "_offset"];
-            if parts.contains(&&**text) {
+            if RECORD_PARTS.contains(&&**text) {
                 return Err(SqlError::new(
                     *span,
                     format!("every table has {text}"),
                     "leave it out",
                 ));
             }
-            Cast::named(&table.cast_to(ty))?;
+            if ty.name.text != ANY || !ty.args.is_empty() {
+                Cast::named(&table.cast_to(ty))?;
+            }
             table.columns.push((text.clone(), ty.clone()));
         }
         for Name { text, span } in &create.primary_key {
@@ -118,7 +132,7 @@ impl Declaration {
         }
         let Some((option, values)) = OPTIONS.iter().find(|it| name.text.eq_ignore_ascii_case(it.0))
         else {
-            let help = "the options are topic, envelope, decimals, key_format and uuids";
+            let help = "the options are topic, envelope, decimals, key_format, uuids, other_columns and rows";
             return Err(SqlError::new(
                 name.span,
                 format!("a table has no option {}", name.text),
@@ -154,9 +168,22 @@ impl Declaration {
         TypeName { name, args: Vec::new() }
     }
 
-    /// Whether it has a type that needs dialect 3. Release 1.1 cannot parse such a declaration.
+    /// The names and the types of its columns.
+    pub fn columns(&self) -> impl Iterator<Item = (&str, String)> {
+        self.columns.iter().map(|(name, ty)| {
+            let args: Vec<_> = ty.args.iter().map(u32::to_string).collect();
+            let args =
+                if args.is_empty() { String::new() } else { format!("({})", args.join(", ")) };
+            let element = ty.element();
+            let brackets = if element.is_some() { "[]" } else { "" };
+            (name.as_str(), format!("{}{args}{brackets}", element.as_ref().unwrap_or(ty).name.text))
+        })
+    }
+
+    /// Whether it has a type or an option that needs dialect 3. Release 1.1 cannot parse such a declaration.
     pub fn has_new_types(&self) -> bool {
-        self.option("uuids").is_some() || self.columns.iter().any(|(_, ty)| ty.element().is_some())
+        ["uuids", DERIVED.0, ONE_ROW.0, OTHER_COLUMNS.0].iter().any(|it| self.option(it).is_some())
+            || self.columns.iter().any(|(_, ty)| ty.element().is_some() || ty.name.text == ANY)
     }
 
     /// Whether the records are Debezium's change events.
@@ -171,7 +198,7 @@ impl Declaration {
 
     /// Whether the table has only its declared columns. With an envelope, it has all those of its rows.
     pub(crate) fn has_all_columns(&self) -> bool {
-        !self.columns.is_empty() && !self.has_envelope()
+        !self.columns.is_empty() && !self.has_envelope() && !self.options.contains(&OTHER_COLUMNS)
     }
 
     /// `None` if the records are read like those of any topic.
@@ -227,13 +254,9 @@ fn quoted(name: &str) -> String {
 impl fmt::Display for Declaration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |all: Vec<String>| (!all.is_empty()).then(|| format!("({})", all.join(", ")));
-        let columns = self.columns.iter().map(|(name, ty)| {
-            let args = list(ty.args.iter().map(u32::to_string).collect()).unwrap_or_default();
+        let columns = self.columns().map(|(name, ty)| {
             let constraint = if self.not_null.contains(name) { " NOT NULL" } else { "" };
-            let element = ty.element();
-            let brackets = if element.is_some() { "[]" } else { "" };
-            let ty = &element.as_ref().unwrap_or(ty).name.text;
-            format!("{} {ty}{args}{brackets}{constraint}", quoted(name))
+            format!("{} {ty}{constraint}", quoted(name))
         });
         let key = list(self.primary_key.iter().map(|name| quoted(name)).collect());
         write!(f, "CREATE TABLE {} ", quoted(&self.name))?;

@@ -29,6 +29,7 @@ mod over;
 mod pattern;
 mod pg_catalog;
 pub(crate) mod prepared;
+mod result;
 mod schemas;
 mod scope;
 mod secrets;

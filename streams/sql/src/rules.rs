@@ -41,6 +41,8 @@ pub(crate) struct Rules {
     pub(crate) has_schemas: bool,
     /// The plain name of a compacted topic means its table.
     pub(crate) reads_compacted_as_table: bool,
+    /// A table that a statement writes has a declaration with the types and the key of the result.
+    pub(crate) declares_results: bool,
 
     // The plan: its operators, its stores, and the records that it writes.
     /// A value keeps its union branch, its message and its precision, or is rejected. Otherwise, see
@@ -116,6 +118,7 @@ impl Rules {
             ignores_case: language >= 3,
             has_schemas: language >= 3,
             reads_compacted_as_table: language >= 3,
+            declares_results: language >= 3,
 
             preserves_types: plan >= 2,
             distinguishes_quoted_fields: plan >= 2,
@@ -157,9 +160,9 @@ impl Declaration {
             let value = Expr { kind: ExprKind::Text("checked".to_owned()), span };
             create.options.push((Name { text: "uuids".to_owned(), span }, value));
         }
-        let table = Self::new(&create)?;
+        let table = Self::new(&create)?.by_hand();
         if table.has_new_types() && !rules.has_typed_values {
-            let message = "a table needs dialect 3 for arrays and for checked UUIDs";
+            let message = "a table needs dialect 3 for arrays, checked UUIDs, the type any and its new options";
             let help = "write jsonb or text, or select dialect 3 with the setting sql.dialect";
             return Err(
                 SqlError::new(span, message, help).with_state(SqlState::FeatureNotSupported)

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use vltava_schemas::{MessageId, SchemaType, Type};
 
+use super::from::quoted;
 use super::scope::Names;
 use super::tree::{Member, Op, Output, Reading, Slot, ValueOf};
 use super::types::field_of;
 use super::{Binder, Relation, Rows, hash};
 use crate::ast::{CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::debezium::{Logical, Logicals};
-use crate::declaration::Declaration;
+use crate::declaration::{ANY, Declaration};
 use crate::error::{Span, SqlError};
 use crate::pg_catalog::names::defined_name;
 
@@ -39,15 +40,18 @@ impl Binder<'_> {
         let mut found = self.find_declaration(defined, span)?;
         let is_plain = reading == Reading::Records && is_new && found.is_none();
         let mut is_marked = is_plain && self.catalog.topic(name).is_some_and(|it| it.is_table);
-        if is_plain
-            && !is_marked
-            && self.rules.reads_compacted_as_table
-            && self.catalog.is_compacted(name)
-        {
+        let is_compacted = is_plain && !is_marked && self.catalog.is_compacted(name);
+        if is_compacted && self.rules.reads_compacted_as_table {
             self.note_change(span, || {
                 format!("`{name}` means the rows of the compacted topic, and not its records")
             });
             is_marked = true;
+        } else if is_compacted {
+            self.uses.warnings.insert(format!(
+                "{name} is compacted, but is read as a stream, with each version of a row that compaction has \
+                 not removed yet; write TABLE({0}) for its rows, or CHANGES({0}) for its changes",
+                quoted(name)
+            ));
         }
         if let Some(table) = &mut found {
             // Reading ignores `NOT NULL`, so changing it must not require a rebuild.
@@ -76,7 +80,7 @@ impl Binder<'_> {
     /// A warning, unless the columns of the target's primary key are those of the result's key.
     pub(super) fn other_key(&self, create: &CreatePipeline, output: &Output) -> Option<String> {
         let Target::Topic(TableName { text, .. }) = &create.target else { return None };
-        let names = self.catalog.declaration(text).ok()??.primary_key;
+        let names = self.catalog.declaration(text).ok()?.filter(|it| !it.is_derived())?.primary_key;
         let is_named = |slot: Slot, name: &String| {
             output.fields.iter().any(|(own, field)| match own {
                 Some(own) => own == name && *field == slot,
@@ -127,9 +131,17 @@ impl Binder<'_> {
         for (name, ty) in &table.columns {
             // With the alias, the name cannot mean a column of an outer query.
             let kind = ExprKind::Path([path(&table.topic), path(name)].concat());
-            let value = Box::new(Expr { kind, span });
-            let kind = ExprKind::Cast { value, to: table.cast_to(ty), is_try: false };
-            items.push((Some(name.clone()), names.slot(&Expr { kind, span }, &mut rows.node.ops)?));
+            let field = Expr { kind, span };
+            let column = match ty.name.text.as_str() {
+                ANY => field,
+                // A statement writes JSON as it is, so a string must not be parsed again.
+                "jsonb" if table.is_derived() => Expr::call("to_jsonb", span, vec![field]),
+                _ => {
+                    let to = table.cast_to(ty);
+                    Expr { kind: ExprKind::Cast { value: field.into(), to, is_try: false }, span }
+                }
+            };
+            items.push((Some(name.clone()), names.slot(&column, &mut rows.node.ops)?));
         }
         if table.has_all_columns() {
             relation.items.clear();
@@ -139,7 +151,10 @@ impl Binder<'_> {
             self.type_within(record, &path(&name))?;
             let cast = relation.items.iter().find(|(own, _)| own.as_ref() == Some(&name));
             let slot = cast.map_or_else(|| self.member(record, &Member::Field(name)), |it| it.1);
-            self.columns[relation.key].primary_key.push(slot);
+            self.columns[relation.key].primary_key.get_or_insert_default().push(slot);
+        }
+        if table.has_one_row() {
+            self.columns[relation.key].primary_key.get_or_insert_default();
         }
         self.check_size(span, 0)
     }

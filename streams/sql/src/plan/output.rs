@@ -39,6 +39,7 @@ impl Binder<'_> {
         let is_copy = self.make_copy(&mut rows);
         let mut output = Output {
             fields: Vec::new(),
+            untyped: Vec::new(),
             table: rows.table,
             origin: rows.origin,
             key,
@@ -88,6 +89,7 @@ impl Binder<'_> {
         if let Some(create) = create {
             self.bind_target(create, &mut output, &mut rows.node, &field_spans)?;
             self.choose(&rows.node)?;
+            self.uses.result = self.declare_result(create, &mut output, &field_spans)?;
         }
         self.check_lookups()?;
         self.check_keys()?;

@@ -88,6 +88,11 @@ impl<'s, 'a> Names<'s, 'a> {
         let kind = self.item_time_kind(expr).max(self.binder.columns[slot].item_time_kind);
         self.binder.columns[slot].item_time_kind = kind;
         if is_new {
+            if let ExprKind::Cast { to, .. } = &expr.kind
+                && ColumnType::named(to) == Some(ColumnType::Numeric)
+            {
+                self.binder.columns[slot].precision.clone_from(&to.args);
+            }
             self.binder.columns[slot].is_date =
                 self.binder.columns[slot].time_kind.is_some() && self.is_date(expr);
             self.binder.columns[slot].exact_text = self.describe_exactly(expr);

@@ -93,6 +93,8 @@ pub(crate) struct Uses {
     pub(crate) push: Option<(String, Store)>,
     /// Whether it has an `ORDER BY` without an effect.
     pub(crate) ignores_order: bool,
+    /// See [`Plan::declaration`](crate::Plan::declaration).
+    pub(crate) result: Option<Declaration>,
     /// The other warnings that need no records.
     pub(crate) warnings: BTreeSet<String>,
     /// See [`Plan::column_types`](crate::Plan::column_types).
@@ -146,8 +148,9 @@ pub(crate) struct Column {
     pub(crate) prefix: String,
     /// Of a `_key`: whether an operator expects its producers to put equal ones into one partition.
     pub(crate) is_trusted: bool,
-    /// Of a `_key`: the columns of its table's primary key, if that is known.
-    pub(crate) primary_key: Vec<Slot>,
+    /// Of a `_key`: the columns of its table's primary key, if that is known. It is empty if the table has
+    /// at most one row.
+    pub(crate) primary_key: Option<Vec<Slot>>,
     /// Of a parameter of a subquery: the column of the outer query.
     pub(crate) outer: Option<Slot>,
     /// Of a placeholder in a key: the place of the operator whose rows nothing identifies.
@@ -158,6 +161,8 @@ pub(crate) struct Column {
     pub(crate) time_kind: Option<TimeKind>,
     /// Whether it gives arrays of those. Unlike a time, such an array finds at most one `_key`.
     pub(crate) item_time_kind: Option<TimeKind>,
+    /// Of a cast to `numeric`: its precision and its scale, as they are written.
+    pub(crate) precision: Vec<u32>,
     /// Whether it is known to give dates.
     pub(crate) is_date: bool,
     /// Of a record that a query reads from a table with an index: the columns of that index.
@@ -478,6 +483,8 @@ impl JoinMethod {
 pub(crate) struct Output {
     /// The fields of the value; a `*` has no name.
     pub(crate) fields: Vec<(Option<String>, Slot)>,
+    /// The fields that are declared without a type, and could be times. Their readers would get texts.
+    pub(crate) untyped: Vec<(String, Slot)>,
     /// The key of a table's records.
     pub(crate) table: Option<Key>,
     /// Where the rows come from. Of a table, with the conditions on its rows.

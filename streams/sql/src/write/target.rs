@@ -6,7 +6,7 @@ use vltava_streams::Encoder;
 use crate::ast::{Name, TableName};
 use crate::catalog::Catalog;
 use crate::column::ColumnType;
-use crate::declaration::Declaration;
+use crate::declaration::{ANY, Declaration};
 use crate::error::{SqlError, SqlState};
 use crate::expr::{Cast, CastType};
 use crate::lower::{limit_key, topic_key};
@@ -79,9 +79,11 @@ impl Target {
         for (name, declared) in &table.columns {
             let to = table.cast_to(declared);
             let ty = ColumnType::named(&to).unwrap_or(ColumnType::Text);
-            let mut cast = Cast::named(&to)?;
-            cast.is_typed = rules.has_typed_values;
-            columns.push(TargetColumn { name: name.clone(), ty, cast: Some(cast) });
+            let mut cast = (to.name.text != ANY).then(|| Cast::named(&to)).transpose()?;
+            if let Some(cast) = &mut cast {
+                cast.is_typed = rules.has_typed_values;
+            }
+            columns.push(TargetColumn { name: name.clone(), ty, cast });
         }
         if columns.is_empty() {
             let fields = value_encoder.as_ref().and_then(Encoder::columns).unwrap_or_default();

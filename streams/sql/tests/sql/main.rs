@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod answers;
+mod chains;
 mod copies;
 mod debezium;
 mod dialects;

@@ -171,3 +171,27 @@ fn pipeline_that_groups_a_lookup_gets_a_warning() {
         }
     }
 }
+
+#[test]
+fn compacted_topic_that_is_read_as_a_stream_gets_a_warning() {
+    let mut cluster = cluster();
+    cluster.compacted.push("u".to_owned());
+    let count = |cluster: &Cluster, text: &str| {
+        warnings(cluster, text)
+            .iter()
+            .filter(|it| it.contains("write TABLE(u) for its rows"))
+            .count()
+    };
+    let pipeline = "CREATE PIPELINE p AS INSERT INTO o SELECT count(*) FROM u";
+    for text in ["SELECT name FROM u UNION ALL SELECT name FROM u", pipeline] {
+        assert_eq!(count(&cluster, text), 1, "{text}");
+        assert_eq!(
+            count(&Cluster { has_third_dialect: true, ..cluster.clone() }, text),
+            0,
+            "{text}"
+        );
+    }
+    for input in ["TABLE(u)", "CHANGES(u)", "t"] {
+        assert_eq!(count(&cluster, &format!("SELECT count(*) FROM {input}")), 0, "{input}");
+    }
+}

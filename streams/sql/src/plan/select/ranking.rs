@@ -141,8 +141,8 @@ impl<'a> Binder<'a> {
     /// The order of equal rows of a table, so that the `LIMIT` of a query keeps the same ones as a pipeline.
     pub(super) fn ties(&self, rows: &Rows) -> Vec<SortKey> {
         let key = match (&*rows.node.source, rows.key()) {
-            (Source::Scan { .. }, [key]) if !self.columns[*key].primary_key.is_empty() => {
-                &self.columns[*key].primary_key[..]
+            (Source::Scan { .. }, own @ [key]) => {
+                self.columns[*key].primary_key.as_deref().unwrap_or(own)
             }
             (_, key) => key,
         };
