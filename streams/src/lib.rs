@@ -129,9 +129,9 @@ pub use format::{
 pub use operator_kind::OperatorKind;
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
-    Apart, Change, Clusters, Combiner, Event, Excess, GlobalTable, Items, JoinWindow, MarkStores,
-    Partial, Rate, Reject, Rules, Store, Table, Tried, Windowed, Work, Worker, expiring, k_means,
-    linked, per_second, rules, within, worker,
+    Apart, Change, Clusters, Combiner, Distinct, DistinctValues, Event, Excess, GlobalTable, Items,
+    JoinWindow, MarkStores, Partial, Rate, Reject, Rules, Store, Table, Tried, Windowed, Work,
+    Worker, expiring, k_means, linked, per_second, rules, within, worker,
 };
 pub use pattern::{
     AfterMatch, Candidate, Found, Pattern, PatternError, Seen, Taken, Times, in_any_order, one_of,

@@ -60,6 +60,8 @@ pub(crate) struct Rules {
     pub(crate) shares_sources: bool,
     /// `DISTINCT` aggregates with equal arguments use one store.
     pub(crate) shares_marks: bool,
+    /// With `HOP`, `SESSION` and `keep`, the values of `DISTINCT` aggregates are rows of their own store.
+    pub(crate) stores_distinct_values: bool,
     /// The rows of a window are combined before they are repartitioned.
     pub(crate) combines_rows: bool,
     /// A ranking is not written again for a row that gets no place in it.
@@ -94,6 +96,7 @@ impl Rules {
     pub(crate) fn of_query(catalog: &dyn Catalog) -> Self {
         let dialect = catalog.origin().dialect;
         Self {
+            stores_distinct_values: true,
             combines_changes: true,
             derives_growth: true,
             keeps_spellings: true,
@@ -127,6 +130,7 @@ impl Rules {
             rounds_aggregates: plan >= 2,
             shares_sources: plan >= 2,
             shares_marks: plan >= 2,
+            stores_distinct_values: plan >= 3,
             combines_rows: plan >= 2,
             skips_unchanged_rankings: plan >= 2,
             names_lookups: plan >= 2,

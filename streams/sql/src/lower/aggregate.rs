@@ -4,23 +4,25 @@
 //! state   0xFA | the spelling of the key, if it has one | rows i64
 //!         | for each aggregate: hash of its text u32 | part
 //!         | with a written key: 0 u32 | part with the typed key
-//! set     for each value: part with its spelling and its key | how often it is there i64
+//! set     for each value: part with its key | how often it is there i64
 //! ```
 //!
 //! Each aggregate finds its part by its hash. So one that is added to a statement starts empty, and the
 //! others continue.
 //!
 //! `DISTINCT` needs the values that a group has had. Where a record is in one group, and none leaves it, each
-//! value is a [mark](super::distinct), which lets only the first one through. Otherwise they are a set in
-//! the state of the group, which is rewritten for each record, and so has a limit.
+//! value is a [mark](super::distinct), which lets only the first one through. Otherwise the group's operator
+//! stores the [`values`]. Before dialect 3, they are a set in the state of the group instead, which is
+//! rewritten for each record, and so has a limit.
 
 mod partial;
+mod values;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{
-    Buffer, Chain, RawRecord, Stream, Timestamp, Windowed, expiring, raw, sessions,
+    Buffer, Chain, Distinct, RawRecord, Stream, Timestamp, Windowed, expiring, raw, sessions,
 };
 
 use super::bytes::{
@@ -62,8 +64,8 @@ struct Call {
     function: Aggregate,
     is_distinct: bool,
     has_set: bool,
-    /// Whether each value in its set keeps its first spelling.
-    keeps_spelling: bool,
+    /// Whether its [`values`] are rows of their own. They are added to its part separately.
+    has_rows: bool,
     result: Slot,
 }
 
@@ -99,10 +101,12 @@ impl Lowering<'_> {
             Some(WindowKind::Tumble(windows)) => (true, Some(windows)),
             Some(_) => (false, None),
         };
+        let stores_values = tree.rules.stores_distinct_values && !has_marks && !is_over_table;
         let mut calls = Vec::<Call>::new();
         let mut texts = Vec::new();
         for call in &used {
-            let has_set = call.is_distinct && !has_marks;
+            let has_rows = call.is_distinct && stores_values;
+            let has_set = call.is_distinct && !has_marks && !has_rows;
             let mut text =
                 tree.columns[call.input].text.clone() + if has_set { " in a set" } else { "" };
             while calls.iter().any(|other| other.id == hash(&text).to_be_bytes()) {
@@ -110,8 +114,7 @@ impl Lowering<'_> {
             }
             let id = hash(&text).to_be_bytes();
             let AggregateCall { function, is_distinct, result, .. } = **call;
-            let keeps_spelling = tree.rules.keeps_spellings && function != Aggregate::Count;
-            calls.push(Call { id, function, is_distinct, has_set, keeps_spelling, result });
+            calls.push(Call { id, function, is_distinct, has_set, has_rows, result });
             texts.push(text);
         }
         let stores_key = input.key.form == KeyForm::Written;
@@ -138,6 +141,7 @@ impl Lowering<'_> {
         let rounds = tree.rules.rounds_aggregates && !is_over_table;
         let aggregates =
             Arc::new(Aggregates { calls, input: format, is_over_table, stores_key, rounds });
+        let distinct = self.distinct_values(store, &aggregates, &texts);
         let version = self.keep(store, &[]);
         let added = self.stores.last_mut().expect("it was just added");
         added.aggregates = texts;
@@ -146,7 +150,7 @@ impl Lowering<'_> {
         let records = if partials.is_some() && window.is_none() {
             accumulate_with_time(records, &store.name, aggregates.clone(), &version)
         } else {
-            self.accumulate(records, plan, (&aggregates, keep)).version(&version)
+            self.accumulate(records, plan, (&aggregates, keep), distinct).version(&version)
         };
         let groups = Groups { aggregates, keys: input.key.slots.clone(), window: window.clone() };
         if let Some(window) = window.as_ref().filter(|_| tree.options.emits_updates()) {
@@ -190,6 +194,7 @@ impl Lowering<'_> {
         records: Records,
         plan: &Aggregation,
         (aggregates, keep): (&Arc<Aggregates>, Option<Duration>),
+        distinct: Option<Distinct>,
     ) -> Records {
         let name = &plan.store.name;
         let own = aggregates.clone();
@@ -197,13 +202,14 @@ impl Lowering<'_> {
             None => {
                 let store = keep.map_or_else(|| name.into(), |keep| expiring(name, keep));
                 records
-                    .aggregate(store, raw(), move |state, row, out| {
+                    .aggregate_distinct(store, distinct, raw(), move |state, row, out| {
                         own.update(state.flatten(), row.value, out);
                     })
                     .boxed()
             }
             Some(WindowKind::Tumble(windows) | WindowKind::Hop(windows)) => self
                 .windowed(records, windows.clone().grace(self.grace()))
+                .distinct(distinct)
                 .aggregate(name, raw(), move |state, row, out| {
                     own.update(state.flatten(), row.value, out);
                 })
@@ -211,6 +217,7 @@ impl Lowering<'_> {
             Some(WindowKind::Session(gap)) => {
                 let merging = aggregates.clone();
                 self.windowed(records, sessions(*gap).grace(self.grace()))
+                    .distinct(distinct)
                     .aggregate(
                         name,
                         raw(),
@@ -303,7 +310,7 @@ impl Aggregates {
             let (mut parts, mut uncopied) = (arena.buffer(), state.rest);
             for (at, call) in self.calls.iter().enumerate() {
                 let old = old.get(at).unwrap_or(&Value::Null);
-                let new = new.get(at).unwrap_or(&Value::Null);
+                let new = new.get(at).filter(|_| !call.has_rows).unwrap_or(&Value::Null);
                 let rest = state.rest;
                 let before = match state.next_part(call.id) {
                     Some([_, ..]) if old.is_null() && new.is_null() => continue,
@@ -320,12 +327,7 @@ impl Aggregates {
                     for (value, times) in
                         [(*old, -1), (*new, 1)].into_iter().filter(|it| !it.0.is_null())
                     {
-                        let mut entry = arena.buffer();
-                        if call.keeps_spelling {
-                            Spelling::write(&[0], &[value], &mut entry);
-                        }
-                        entry.extend_from_slice(value::key(&[value], arena)?);
-                        add_to_set(&mut set, &entry, times)?;
+                        add_to_set(&mut set, value::key(&[value], arena)?, times)?;
                     }
                     parts.extend_from_slice(&set);
                 } else {
@@ -379,7 +381,13 @@ impl Aggregates {
             let mut first = one.part(call.id)?;
             let mut second = other.part(call.id)?;
             let mut part = arena.buffer();
-            if call.has_set {
+            if call.has_rows {
+                part.extend_from_slice(if values::keeps_later(&one, &other) {
+                    second
+                } else {
+                    first
+                });
+            } else if call.has_set {
                 part.extend_from_slice(first);
                 while !second.is_empty() {
                     let (key, times) = next_in_set(&mut second)?;
@@ -450,8 +458,7 @@ impl Groups {
                     Accumulator::new(call.function).rounding(self.aggregates.rounds);
                 while !part.is_empty() {
                     let mut value = [Value::Null];
-                    let (spelling, key) = Spelling::split(next_in_set(&mut part)?.0);
-                    spelling.read_key(key, &mut value)?;
+                    read_key(next_in_set(&mut part)?.0, &mut value)?;
                     accumulator.add(value[0])?;
                 }
                 slots[call.result] = accumulator.result(arena)?;
@@ -534,13 +541,12 @@ fn next_in_set<'a>(set: &mut &'a [u8]) -> Result<(&'a [u8], i64), Failure> {
 }
 
 fn add_to_set(set: &mut Vec<u8>, key: &[u8], times: i64) -> Result<(), Failure> {
-    let (_, value) = Spelling::split(key);
     let mut rest = &set[..];
     let mut count = 0;
     while !rest.is_empty() {
         let start = set.len() - rest.len();
         let (own, before) = next_in_set(&mut rest)?;
-        if Spelling::split(own).1 == value {
+        if own == key {
             let end = set.len() - rest.len();
             if before + times > 0 {
                 set[end - size_of::<i64>()..end].copy_from_slice(&(before + times).to_be_bytes());

@@ -7,6 +7,7 @@ mod chains;
 mod copies;
 mod debezium;
 mod dialects;
+mod distinct;
 mod edges;
 mod examples;
 mod fields;

@@ -60,7 +60,7 @@ impl Partials {
         let windows = plan.window.as_ref().map(|window| window.kind.clone());
         let is_session = matches!(windows, Some(WindowKind::Session(_)));
         let can_combine = |call: &Call| match call.function {
-            Aggregate::Count => !call.has_set,
+            Aggregate::Count => !call.has_set && !call.has_rows,
             Aggregate::Sum | Aggregate::Avg => !call.is_distinct,
             // Sessions with values of different types cannot be merged, so the order of their rows matters.
             Aggregate::Min | Aggregate::Max => !is_session,
