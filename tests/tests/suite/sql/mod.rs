@@ -21,6 +21,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(pipelines::pipelines_equal_postgresql).needs(&needs).takes(10, 100);
     suite.add(tables_equal_postgresql_after_any_history).needs(&needs).takes(12, 100);
     suite.add(tables::port::both_formats_equal_postgresql).needs(&needs).takes(8, 100);
+    suite.add(tables::typed::typed_values_equal_postgresql).needs(&needs).takes(10, 100);
     suite.add(random_histories_find_the_planted_bugs).needs(&needs).takes(4, 100);
     suite.add(tpch_equals_postgresql).needs(&needs).takes(5, 100);
     suite.add(tpch_survives_kills_while_the_cluster_grows).needs(&needs).exclusive();

@@ -10,7 +10,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
-use vltava_sql::{Catalog, Declaration, Fallback, Plan, Sample, TopicInfo, parse};
+use vltava_sql::{Catalog, Declaration, Fallback, Plan, Sample, StatementOrigin, TopicInfo, parse};
 use vltava_streams::log_access::schemas::NoSchema;
 
 use super::Checked;
@@ -37,12 +37,13 @@ pub(super) struct Topic {
     pub(super) partitions: Vec<Partition>,
     pub(super) id: TopicId,
     pub(super) is_marked: bool,
-    declaration: Option<Declaration>,
+    pub(super) declaration: Option<Declaration>,
 }
 
 #[derive(Clone)]
 pub(super) struct Log {
     pub(super) topics: BTreeMap<String, Topic>,
+    pub(super) dialect: u16,
     /// The wall clock.
     pub(super) now: Timestamp,
     /// The timestamp of the last record. Each record has a later one, unless it is late.
@@ -64,6 +65,10 @@ impl Catalog for Log {
         Ok(self.topics.get(name).and_then(|topic| topic.declaration.clone()))
     }
 
+    fn origin(&self) -> StatementOrigin {
+        StatementOrigin { dialect: self.dialect, ..StatementOrigin::NEW }
+    }
+
     /// The fields of the random rows. All other topics are declared.
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
         let fields = ["k", "j", "n", "m", "at"].map(str::to_owned).into();
@@ -77,8 +82,13 @@ impl Catalog for Log {
 impl Log {
     /// Creates a topic for each `CREATE TABLE` in `declarations`.
     pub(super) fn new(declarations: &str, partitions: usize) -> Self {
-        let mut log =
-            Self { topics: BTreeMap::new(), now: START, newest: START, created_topics: 0 };
+        let mut log = Self {
+            topics: BTreeMap::new(),
+            dialect: StatementOrigin::NEW.dialect,
+            now: START,
+            newest: START,
+            created_topics: 0,
+        };
         for statement in parse(declarations).unwrap() {
             let Statement::CreateTable(create) = statement else { panic!("{statement:?}") };
             log.create(&create.name.text, partitions).declaration =
