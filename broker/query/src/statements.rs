@@ -70,6 +70,7 @@ impl<'a> Runner<'a> {
     /// Returns a line if the response ends with it.
     fn run(&mut self, index: usize, statement: &Statement) -> Result<Option<Line>, Stop> {
         self.topics.shapes.clear();
+        self.select_dialect(statement)?;
         match statement {
             Statement::Select { query, emit_changes } => self.select(query, *emit_changes),
             Statement::Explain(statement) => self.explain(statement),
@@ -117,6 +118,12 @@ impl<'a> Runner<'a> {
             Statement::ResumePipeline(name) => self.set_paused(name, false),
         }?;
         Ok(None)
+    }
+
+    /// Chooses the dialect in which a statement is bound.
+    fn select_dialect(&mut self, statement: &Statement) -> Result<(), Stop> {
+        self.topics.dialect = self.session.sql().dialect_of(statement, self.session.dialect)?;
+        Ok(())
     }
 
     fn say(&mut self, message: String) -> Result<(), Stop> {

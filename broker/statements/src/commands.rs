@@ -106,7 +106,8 @@ impl SqlAccess<'_> {
         self.require(Operation::AlterConfigs, name)?;
         let owner = self.owner_setting();
         let image = node.controller.newest_image().await.map_err(|it| rejected(it, name.span))?;
-        let selected = self.dialect();
+        let selected =
+            self.dialect_for(create, image.statements.get(&name.text).map(|it| it.dialect));
         let plan = self.bind_new(create, samples, selected, image.version).await?;
         let dialect = if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { selected };
         let old = image.statements.get(&name.text).filter(|_| create.or_replace);
@@ -135,6 +136,7 @@ impl SqlAccess<'_> {
             let note =
                 "To keep its state, it keeps the plan and the rules for schemas of release 1.0.";
             preview.notes.extend(keeps_dialect.then(|| note.to_owned()));
+            preview.notes.extend(self.dialect_notes(create, samples, old, (dialect, &plan)).await);
         }
         let rejection = |error| match &error {
             ControlError::Statement(
@@ -297,7 +299,10 @@ impl SqlAccess<'_> {
         Self::bind_in(self.sql_catalog().in_dialect(dialect), create).await
     }
 
-    async fn bind_in(catalog: SqlCatalog, create: &CreatePipeline) -> Result<Plan, StatementError> {
+    pub(super) async fn bind_in(
+        catalog: SqlCatalog,
+        create: &CreatePipeline,
+    ) -> Result<Plan, StatementError> {
         loop {
             let shared = catalog.clone();
             let tree = create.clone();
@@ -393,11 +398,8 @@ impl SqlAccess<'_> {
             catalog => catalog.ok(),
         };
         // The stores depend on the dialect in which the new statement will run.
-        let new = if dialect == self.dialect() {
-            plan.clone()
-        } else {
-            self.bind(create, dialect).await?
-        };
+        let new =
+            if dialect > FIRST_DIALECT { plan.clone() } else { self.bind(create, dialect).await? };
         let stored = old.clone();
         let compared = blocking(move || {
             // The cause may name a topic that the caller may not see.

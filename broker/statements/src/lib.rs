@@ -32,6 +32,7 @@ mod binding;
 mod catalog;
 mod commands;
 mod compare;
+mod dialects;
 mod differences;
 mod history;
 mod index;

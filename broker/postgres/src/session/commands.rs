@@ -21,6 +21,7 @@ impl Session {
         rows_max: u64,
     ) -> Result<Outcome, Stop> {
         let parsed = Arc::clone(&portal.parsed);
+        self.client.dialect = self.settings.dialect();
         let (sent, tag) = match &parsed.command {
             Command::Empty => return Ok(Outcome::Empty),
             Command::Session(statement, query) => {

@@ -71,6 +71,7 @@ const SETTINGS: &[(&str, &str, Accepts)] = &[
     ("transaction_isolation", "read committed", ISOLATION),
     ("transaction_read_only", "off", Accepts::Boolean),
     ("vltava.confirm", "", Accepts::Text),
+    ("vltava.dialect", "cluster", Accepts::OneOf(&["cluster", "2", "3"])),
     ("vltava.on_error", "fail", Accepts::OneOf(&["fail", "skip"])),
 ];
 
@@ -151,6 +152,11 @@ impl Settings {
 
     pub(super) fn is_read_only(&self) -> bool {
         self.get("transaction_read_only") == "on"
+    }
+
+    /// `None` if the session follows the cluster's setting.
+    pub(super) fn dialect(&self) -> Option<u16> {
+        self.get("vltava.dialect").parse().ok()
     }
 
     pub(super) fn statement_timeout(&self) -> Option<Duration> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use vltava_sql::ast::{self, Name, Statement};
 use vltava_sql::response::{Confirmation, Line, Request, Summary};
-use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span};
+use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span, SqlState};
 
 use super::{Runner, row};
 use crate::lookup::Reusable;
@@ -25,6 +25,8 @@ pub struct Prepared {
     pub columns: Option<Vec<Column>>,
     /// Of its query, if it has one.
     pub signature: Signature,
+    /// The dialect in which its query was described, if it has one.
+    pub(crate) dialect: Option<u16>,
     /// Set by an execution that has needed no run.
     pub(crate) lookup: Mutex<Option<Arc<Reusable>>>,
 }
@@ -50,6 +52,7 @@ impl Prepared {
             parameters,
             columns,
             signature: Signature::default(),
+            dialect: None,
             lookup: Mutex::default(),
         }
     }
@@ -97,6 +100,8 @@ pub(crate) fn prepare(
     let mut runner = Runner::new(session, &request);
     let mut prepared = Prepared::new(statement, types);
     if let Some((query, emit_changes)) = query_of(&prepared.statement) {
+        runner.select_dialect(&prepared.statement)?;
+        prepared.dialect = Some(runner.topics.dialect);
         let mut signature =
             runner.bind(&|topics| Signature::of_query(query, emit_changes, now, topics, types))?;
         if emit_changes && signature.is_table {
@@ -113,6 +118,25 @@ pub(crate) fn prepare(
     Ok(prepared)
 }
 
+/// Describes a query again if its dialect has changed. Fails if its client would then need other types.
+fn in_present_dialect(
+    session: &mut Session,
+    prepared: &Prepared,
+) -> Result<Option<Prepared>, Stop> {
+    let dialect = session.sql().dialect_of(&prepared.statement, session.dialect)?;
+    if prepared.dialect.is_none_or(|it| it == dialect) {
+        return Ok(None);
+    }
+    let types: Vec<_> = prepared.parameters.iter().copied().map(Some).collect();
+    let again = prepare(session, prepared.statement.clone(), &types)?;
+    if again.columns != prepared.columns {
+        let message =
+            format!("the statement has other columns in dialect {dialect}, which now applies");
+        return Err(Stop::failed_with(SqlState::StaleStatement, message, "prepare it again"));
+    }
+    Ok(Some(again))
+}
+
 /// Returns the last line of the response.
 pub(crate) fn execute(
     session: &mut Session,
@@ -120,6 +144,8 @@ pub(crate) fn execute(
     arguments: &[Argument],
     options: &Options,
 ) -> Result<Line, Stop> {
+    let again = in_present_dialect(session, prepared)?;
+    let prepared = again.as_ref().unwrap_or(prepared);
     let request = Request { confirmed: options.confirmed.clone(), ..Request::default() };
     let execution = Some(Execution {
         signature: &prepared.signature,

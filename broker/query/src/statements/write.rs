@@ -46,6 +46,7 @@ pub(crate) fn stage(
 
 impl Runner<'_> {
     pub(super) fn bind_write<'s>(&mut self, statement: &'s Statement) -> Result<Write<'s>, Stop> {
+        self.select_dialect(statement)?;
         let bound = self.try_bind(&|topics| Write::new(statement, topics))?;
         if let Statement::Insert(Insert { table, .. }) | Statement::Delete(Delete { table, .. }) =
             statement

@@ -1,5 +1,6 @@
 //! The PostgreSQL port: drivers against both Vltava and PostgreSQL, logins, and what only Vltava does.
 
+mod dialects;
 mod drivers;
 mod logins;
 mod sessions;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use vltava_tests::harness::{Broker, Need, Suite, Tested, process};
 
 pub(super) fn add(suite: &mut Suite) {
+    dialects::add(suite);
     drivers::add(suite);
     logins::add(suite);
     sessions::add(suite);
