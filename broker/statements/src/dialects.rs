@@ -14,8 +14,8 @@ const LISTED_MAX: usize = 100;
 const CHANGE_BYTES_MAX: usize = 300;
 
 impl SqlAccess<'_> {
-    /// The dialect of a client's statement. `chosen` is that of its session, which applies only to reading and
-    /// writing rows. So whatever is stored has the dialect that the operator has selected.
+    /// The dialect of a client's statement. `chosen` is that of its session, which applies only to reading
+    /// and writing rows. So whatever is stored has the dialect that the operator has selected.
     pub fn dialect_of(
         self,
         statement: &ast::Statement,

@@ -1,4 +1,5 @@
-//! The case of names. A name without quotes matches exactly, or else the only known name that differs in case.
+//! The case of names. A name without quotes matches exactly, or else the only known name that differs in
+//! case.
 //!
 //! The known names are those of inputs, of declared columns, of the fields of schemas, and of the columns of
 //! subqueries. A field of JSON is not among them, so it must be spelled as in the records.

@@ -22,8 +22,8 @@ impl Binder<'_> {
     }
 
     /// The declaration for a name in `FROM`. A marked or compacted topic gets one if it is read by its plain
-    /// name, so that a stored statement does not depend on its settings. The statement stores it under the name
-    /// as it is written, so a later topic with that spelling changes nothing either.
+    /// name, so that a stored statement does not depend on its settings. The statement stores it under the
+    /// name as it is written, so a later topic with that spelling changes nothing either.
     pub(super) fn declaration(
         &mut self,
         name: &str,

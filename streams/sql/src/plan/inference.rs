@@ -1,8 +1,8 @@
 //! Infers the types that PostgreSQL would give to expressions.
 //!
 //! The same rules run on two [bases](Basis). Certain types decide which casts are [inserted](casts), so they
-//! depend only on what a statement stores. Sampled types only describe the result of a prepared query. A wrong
-//! guess there is an error when a value is compared or sent.
+//! depend only on what a statement stores. Sampled types only describe the result of a prepared query. A
+//! wrong guess there is an error when a value is compared or sent.
 //!
 //! **Invariant:** if an expression has a certain type, each of its values is NULL or has that type.
 

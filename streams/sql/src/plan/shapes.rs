@@ -40,9 +40,9 @@ impl Binder<'_> {
 
     /// The type that all values of a column certainly have. A column that is always NULL is a text.
     ///
-    /// It is `None` in a dialect without typed values, for a JSON field, and for a value that is computed from
-    /// one in a way that leaves its type open. It is also `None` for `jsonb`, because such an expression can
-    /// give a bare string, which a declared column of that type cannot hold.
+    /// It is `None` in a dialect without typed values, for a JSON field, and for a value that is computed
+    /// from one in a way that leaves its type open. It is also `None` for `jsonb`, because such an expression
+    /// can give a bare string, which a declared column of that type cannot hold.
     pub(super) fn certain_type(&mut self, slot: Slot) -> Option<ColumnType> {
         match self.shape(slot, Basis::Certain) {
             Shape::Null => Some(ColumnType::Text),
