@@ -153,7 +153,9 @@ fn rows_types_and_key_do_not_depend_on_the_cuts() {
     for seed in 0..40 * scale {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut cut = cluster();
-        history(&mut random).into_iter().for_each(|record| cut.send("t", record));
+        for record in history(&mut random) {
+            cut.send("t", record);
+        }
         let mut whole = cut.clone();
         let stages: Vec<_> = (0..random.random_range(2..4)).map(|_| stage(&mut random)).collect();
         let query = stages[1..]

@@ -36,6 +36,7 @@ pub(super) type Place = SmallVec<[u8; 128]>;
 
 /// What a [`Bag`] computes.
 #[derive(Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Aggregator {
     pub(super) number: u16,
     pub(super) function: Aggregate,
