@@ -61,6 +61,7 @@ pub(crate) mod stateful;
 pub(crate) mod status;
 pub(crate) mod store_request;
 mod table_repair;
+pub(crate) mod targets;
 mod task_manager;
 pub(crate) mod task_status;
 mod throttle;

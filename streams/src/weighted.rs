@@ -33,6 +33,7 @@ use crate::topology::operator::Function;
 use crate::topology::read_topic;
 use crate::topology::stream::BoxedStream;
 use changes::{write_change, write_part};
+pub(crate) use host::lasting_failures;
 use host::{Host, Input};
 use stateless::{Map, Shuffle};
 

@@ -46,6 +46,7 @@ pub mod commit;
 pub mod dead_letters;
 pub mod expiry;
 pub mod find_offset;
+pub mod freshness;
 mod group;
 pub mod group_changes;
 pub mod handshakes;

@@ -18,6 +18,7 @@ use vltava_security::oauth::IdentityProvider;
 use vltava_security::tls::TlsFiles;
 
 use crate::commit::Commits;
+use crate::freshness::Freshness;
 use crate::registry::RegistryRuntime;
 use crate::statements::EXTERNAL;
 use crate::validation::Validator;
@@ -35,6 +36,7 @@ pub struct Node {
     pub workers: Arc<Workers>,
     pub validator: Validator,
     pub commits: Commits,
+    pub freshness: Freshness,
     pub audit: Audit,
     pub guesses: Guesses,
     pub verdict: VerdictSource,

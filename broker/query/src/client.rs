@@ -97,7 +97,7 @@ impl Client {
         let lookup = prepared.lookup.lock().clone().filter(|_| prepared.dialect == Some(dialect));
         let mut must_scan = None;
         if let Some(lookup) = lookup {
-            match lookup.execute(&self.access, &self.quota, &arguments).await {
+            match lookup.execute(&self.access, &self.quota, &arguments, options.tolerance).await {
                 Some(Reused::Done(lines, memory)) => {
                     return Ok(Response {
                         ready: lines.into_iter(),

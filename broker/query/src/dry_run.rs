@@ -120,6 +120,11 @@ impl Topics {
         true
     }
 
+    /// Whether a query gets the records of this name from a dry run or the catalog, and not from a topic.
+    pub(super) fn is_computed(&self, topic: &str) -> bool {
+        vltava_sql::is_catalog_topic(topic) || self.results.contains_key(topic)
+    }
+
     /// The records that a dry run has made for a topic; `None` if it has not written that topic.
     pub(super) fn records(&self, topic: &str) -> Result<Option<Bytes>, Stop> {
         if vltava_sql::is_catalog_topic(topic) {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use vltava_access::Access;
+use vltava_access::freshness::Tolerance;
 use vltava_access::look_up::{Found, Keys, LookupError};
 use vltava_base::limits::quotas::ClientQuota;
 use vltava_base::resources::{Reservation, Use};
@@ -75,6 +76,7 @@ impl Reusable {
         access: &Access,
         quota: &ClientQuota,
         arguments: &[Argument],
+        tolerance: Tolerance,
     ) -> Option<Reused> {
         if !self.is_current(access) {
             return None;
@@ -82,6 +84,10 @@ impl Reusable {
         let lookup = &self.lookup;
         let topic = &self.lookup.topic;
         let LookupKeys { exact, prefixes } = lookup.keys(arguments)?;
+        let warnings = match access.await_fresh(&[topic], tolerance).await {
+            Ok(warnings) => warnings,
+            Err(error) => return Some(Reused::Failed(error)),
+        };
         let found = match access.lookup(topic, &Keys { exact, prefixes }, quota).find().await {
             Ok(found) => found,
             Err(LookupError::MustScan(reason)) => return Some(Reused::MustScan(reason)),
@@ -101,6 +107,7 @@ impl Reusable {
         let memory =
             access.memory(Use::SqlSessions).try_reserve(rows.iter().map(size).sum()).ok()?;
         let mut lines = lines_of(rows, &found);
+        lines.extend(warnings.into_iter().map(Line::Warning));
         lines.extend(warning(topic, &found).into_iter().chain([Line::End {}]));
         Some(Reused::Done(lines, memory))
     }

@@ -1,6 +1,7 @@
 //! Runs the statements of a request, one after the other.
 
 mod confirmation;
+pub(super) mod fresh;
 mod index;
 pub(super) mod prepared;
 pub(super) mod write;
@@ -9,6 +10,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use serde_json::value::to_raw_value;
+use vltava_access::freshness::Tolerance;
 use vltava_access::visible::is_protected;
 use vltava_findings::text::{self, plural};
 use vltava_metadata::security::{Operation, Resource};
@@ -20,6 +22,7 @@ use vltava_sql::{Catalog, Declaration, FIRST_DIALECT, Input, Plan, Span, SqlErro
 use vltava_statements::{Created, StatementError};
 use vltava_streams::{PipelineReport, PipelineStatus};
 
+use self::fresh::settings_of_request;
 use self::prepared::Execution;
 use super::cursor::Cursor;
 use super::dry_run::Topics;
@@ -36,12 +39,17 @@ struct Runner<'a> {
     topics: Topics,
     /// `None` unless it executes a prepared statement.
     execution: Option<Execution<'a>>,
+    tolerance: Tolerance,
 }
 
 /// Returns the last line of the response. No statement runs unless all can be parsed.
 pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop> {
     let statements = session.prepare(|| vltava_sql::parse(&request.sql))??;
-    if statements.iter().any(|it| matches!(it, Statement::Session(_))) {
+    let is_session = |it: &Statement| matches!(it, Statement::Session(_));
+    // A setting lasts only for its request, so it would have no effect as the last statement.
+    if statements.iter().any(|it| is_session(it) && settings_of_request(it).is_none())
+        || statements.last().is_some_and(is_session)
+    {
         return Err(needs_connection());
     }
     confirmation::check_loss_is_accepted(request)?;
@@ -53,8 +61,12 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
         ));
     }
     let mut runner = Runner::new(session, request);
-    for (index, statement) in statements.iter().enumerate().skip(first) {
-        if let Some(last) = runner.run(index, statement)? {
+    for (index, statement) in statements.iter().enumerate() {
+        if let Some(values) = settings_of_request(statement) {
+            runner.set(values)?;
+        } else if index >= first
+            && let Some(last) = runner.run(index, statement)?
+        {
             return Ok(last);
         }
         runner.session.flush()?;
@@ -64,7 +76,8 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
 
 impl<'a> Runner<'a> {
     fn new(session: &'a mut Session, request: &'a Request) -> Self {
-        Self { topics: Topics::new(session.sql().sql_catalog()), session, request, execution: None }
+        let topics = Topics::new(session.sql().sql_catalog());
+        Self { topics, session, request, execution: None, tolerance: Tolerance::default() }
     }
 
     /// Returns a line if the response ends with it.
@@ -76,6 +89,8 @@ impl<'a> Runner<'a> {
             Statement::Explain(statement) => self.explain(statement),
             Statement::Describe(topic) => self.describe(topic),
             Statement::Session(_) => Err(needs_connection()),
+            Statement::Flush(names) => self.flush(names),
+            Statement::Refresh(name) => self.refresh(name),
             Statement::ShowTopics => self.show_topics(),
             Statement::ShowPipelines => self.show_pipelines(),
             Statement::CreatePipeline(create) if self.request.dry_run => self.try_pipeline(create),
@@ -251,6 +266,7 @@ impl<'a> Runner<'a> {
     fn select(&mut self, query: &ast::Query, emit_changes: bool) -> Result<(), Stop> {
         let plan = self.bind_query(query, emit_changes)?;
         self.check_calls(&plan)?;
+        self.await_fresh(&plan)?;
         let (mode, last) = match self.request.last {
             last if self.request.dry_run => (Mode::Try, last),
             last if emit_changes => (Mode::Changes, last.or(Some(0))),
@@ -275,6 +291,7 @@ impl<'a> Runner<'a> {
         let plan = self.bind_pipeline(create)?;
         let rows_max = self.rows_max(ROWS_DEFAULT);
         self.check_calls(&plan)?;
+        self.await_fresh(&plan)?;
         let query = Query::start(
             self.session,
             &self.topics,
@@ -648,7 +665,8 @@ fn needs_connection() -> Stop {
     Stop::failed(
         "only the PostgreSQL port has transactions, settings and cursors",
         "remove statements such as BEGIN and SET: here, each statement takes effect by itself, a pipeline \
-         has its options after WITH, and SHOW lists TOPICS or PIPELINES",
+         has its options after WITH, and SHOW lists TOPICS or PIPELINES; only vltava.max_staleness and \
+         vltava.on_error can be set, for the statements that follow in the same text",
     )
 }
 

@@ -18,15 +18,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use vltava_access::Node;
+use vltava_access::freshness::catch_up_statement;
 use vltava_base::supervisor::Watchdog;
 use vltava_base::tasks::Task;
-use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::statements::{
     begin_switch, delete_state, fenced, finish_drop, finish_switch,
 };
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::statements::{Fence, Phase, Statement, base_name, rebuild_of};
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::peers::messages::StatementRequest;
 use vltava_protocol::ids::{PartitionIndex, TopicPartition};
 use vltava_streams::Pipeline;
@@ -134,7 +136,7 @@ async fn switch_if_caught_up(
 ) -> Result<(), String> {
     // If it does not run, its own status says why.
     let Some(pipeline) = node.pipelines.get(&fence.name) else { return Ok(()) };
-    if !has_caught_up(pipeline).await {
+    if !has_caught_up(node, fence, pipeline).await {
         return Ok(());
     }
     let image = node.metadata.image();
@@ -156,7 +158,19 @@ async fn switch_if_caught_up(
 }
 
 /// Waits until a rebuild has processed what its inputs have now, and then what has arrived meanwhile.
-async fn has_caught_up(pipeline: Pipeline) -> bool {
+async fn has_caught_up(node: &Arc<Node>, fence: &Fence, pipeline: Pipeline) -> bool {
+    if node.metadata.image().version < ClusterVersion::V7 {
+        return poll_tasks(pipeline).await;
+    }
+    let is_whole = pipeline.is_whole();
+    drop(pipeline);
+    let catch_up =
+        || async { timeout(CATCH_UP_MAX, catch_up_statement(node, fence)).await == Ok(true) };
+    is_whole && catch_up().await && catch_up().await
+}
+
+/// The same while the cluster may have nodes of release 1.1, whose tasks do not hold a request.
+async fn poll_tasks(pipeline: Pipeline) -> bool {
     let (sender, result) = oneshot::channel();
     let wait = move || {
         let catch_up = || pipeline.catch_up(Instant::now() + CATCH_UP_MAX).is_ok();

@@ -96,6 +96,10 @@ pub enum Statement {
     },
     PausePipeline(Name),
     ResumePipeline(Name),
+    /// `FLUSH [name, …]`. Without names, it waits for all statements.
+    Flush(Vec<TableName>),
+    /// `REFRESH MATERIALIZED VIEW [CONCURRENTLY] name [WITH DATA]`
+    Refresh(TableName),
     Session(SessionStatement),
     ShowPipelines,
     ShowTopics,

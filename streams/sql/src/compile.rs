@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use vltava_protocol::ids::RESULTS_PREFIX;
 use vltava_schemas::Schema;
 use vltava_streams::log_access::schemas::Registered;
-use vltava_streams::{BuildError, Site, Start, Timestamp, Topology};
+use vltava_streams::{BuildError, OnError, Site, Start, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Name, Query, Target};
 use crate::catalog::{Catalog, Choices, Sample};
@@ -322,7 +322,9 @@ impl Plan {
     /// A new topology with this name. With `target`, it writes its results there instead of to
     /// [`Writes::topic`].
     pub fn topology(&self, name: &str, target: Option<&str>) -> Topology {
-        lower(&self.tree, name, target.unwrap_or(&self.target(name))).topology
+        let topology = lower(&self.tree, name, target.unwrap_or(&self.target(name))).topology;
+        let on_error = self.tree.options.on_error.map_or(OnError::Fail, |(on_error, _)| on_error);
+        if self.writes.is_view { topology.of_view(on_error) } else { topology }
     }
 
     /// The same query, after a run has returned [`RunError::Repeat`](crate::run::RunError::Repeat).

@@ -107,6 +107,10 @@ pub(crate) fn bind_pipeline(
     catalog: &dyn Catalog,
 ) -> Result<Bound, SqlError> {
     let options = Options::of_pipeline(&create.name.text, &create.options)?;
+    if let Some((_, span)) = options.on_error.filter(|_| create.view.is_none()) {
+        let help = "leave it out: a pipeline always skips the rows that fail";
+        return Err(SqlError::new(span, "only a materialized view has the option on_error", help));
+    }
     let mut binder = Binder::new(catalog, Rules::of_pipeline(catalog), options, None);
     if create.view.is_some() {
         binder.begin_view(create)?;

@@ -47,6 +47,7 @@ pub const KEYWORDS: &[&str] = &[
     "REPLACE", "RESUME", "RIGHT JOIN", "SELECT", "SESSION", "SHOW", "TABLE", "THEN", "TOPICS", "TRUE",
     "TUMBLE", "UNION ALL", "UNNEST", "WHEN", "WHERE", "WITH", "WORKER",
     "EXCEPT", "EXISTS", "INTERSECT", "LATERAL", "PRIMARY KEY", "QUALIFY", "USING", "WINDOW", "WITHIN GROUP",
+    "FLUSH", "REFRESH",
 ];
 
 /// Parses statements that are separated by semicolons. Spans count from the start of `text`, which may have

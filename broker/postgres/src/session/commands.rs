@@ -34,12 +34,29 @@ impl Session {
                 let sent = self.send_rows(portal, &formats, rows_max, None).await?;
                 (sent, command_tag(&prepared.statement, sent))
             }
+            Command::Sql(prepared)
+                if matches!(prepared.statement, Statement::Flush(_) | Statement::Refresh(_)) =>
+            {
+                self.flush(prepared, portal).await?;
+                (0, command_tag(&prepared.statement, 0))
+            }
             Command::Sql(prepared) => {
                 let rows = self.change(prepared, portal).await?;
                 (0, command_tag(&prepared.statement, rows))
             }
         };
         Ok(if sent == rows_max { Outcome::Suspended } else { Outcome::Complete(tag) })
+    }
+
+    /// Runs a statement that only waits. It changes nothing, so it can be canceled.
+    async fn flush(&mut self, prepared: &Arc<Prepared>, portal: &mut Portal) -> Result<(), Stop> {
+        let mut response = self.start(prepared, portal.take_arguments()?).await?;
+        loop {
+            match wait(&mut self.connection, self.deadline, response.next()).await? {
+                Some(Line::End {}) => return Ok(()),
+                other => self.report(other)?,
+            }
+        }
     }
 
     /// Runs a statement that changes rows or the catalog. Returns the number of rows.
@@ -167,6 +184,8 @@ fn command_tag(statement: &Statement, rows: u64) -> String {
         Statement::DropPipeline { .. } => "DROP PIPELINE",
         Statement::PausePipeline(_) => "PAUSE PIPELINE",
         Statement::ResumePipeline(_) => "RESUME PIPELINE",
+        Statement::Flush(_) => "FLUSH",
+        Statement::Refresh(_) => "REFRESH MATERIALIZED VIEW",
         Statement::CreateTable(_) => "CREATE TABLE",
         Statement::DropTable { .. } => "DROP TABLE",
         Statement::CreateIndex { .. } => "CREATE INDEX",

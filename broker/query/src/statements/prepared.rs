@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use vltava_access::freshness::Tolerance;
 use vltava_sql::ast::{self, Name, Statement};
 use vltava_sql::response::{Confirmation, Line, Request, Summary};
 use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span, SqlState};
@@ -34,8 +35,8 @@ pub struct Prepared {
 /// How a prepared statement is executed.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Whether a failing row causes a warning instead of an error.
-    pub skips_errors: bool,
+    /// How stale its topics may be, and whether a failing row causes a warning instead of an error.
+    pub tolerance: Tolerance,
     /// The settings of the connection, by their names in lower case.
     pub settings: Arc<BTreeMap<String, String>>,
     /// The consent to what an earlier execution has described with [`Line::Confirm`].
@@ -153,7 +154,8 @@ pub(crate) fn execute(
         arguments,
         options,
     });
-    let mut runner = Runner { execution, ..Runner::new(session, &request) };
+    let mut runner =
+        Runner { execution, tolerance: options.tolerance, ..Runner::new(session, &request) };
     runner.topics.settings = Arc::clone(&options.settings);
     let last = runner.run(0, &prepared.statement)?;
     runner.session.flush()?;
@@ -177,7 +179,7 @@ impl Execution<'_> {
             }
             _ => None,
         };
-        Delivery { skips_errors: self.options.skips_errors, change_fields }
+        Delivery { skips_errors: self.options.tolerance.skips_errors, change_fields }
     }
 }
 

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use vltava_protocol::ids::TopicName;
 use vltava_schemas::SchemaType;
-use vltava_streams::{Limits, Start, Timestamp};
+use vltava_streams::{Limits, OnError, Start, Timestamp};
 
 use crate::ast::{Expr, ExprKind, Name, TypeName};
 use crate::error::{Span, SqlError, closest};
 use crate::expr::constant;
 use crate::value::{Interval, Value};
 
-const NAMES: [&str; 16] = [
+const NAMES: [&str; 17] = [
     "ahead",
     "cpu_limit",
     "emit",
@@ -23,6 +23,7 @@ const NAMES: [&str; 16] = [
     "late",
     "matches_limit",
     "message",
+    "on_error",
     "partitions",
     "repartition",
     "start",
@@ -52,6 +53,8 @@ pub(crate) struct Options {
     pub(crate) within: Option<Duration>,
     /// The option `emit`, and where it is written.
     pub(super) emit: Option<(Emit, Span)>,
+    /// The option `on_error` of a materialized view, and where it is written.
+    pub(crate) on_error: Option<(OnError, Span)>,
     /// Never rely on how producers have partitioned a topic.
     pub(crate) repartition: bool,
     /// The option `partitions`, and where it is written.
@@ -125,6 +128,7 @@ impl Options {
             keep: None,
             within: None,
             emit: None,
+            on_error: None,
             repartition: false,
             partitions: None,
             matches_limit: None,
@@ -137,6 +141,7 @@ impl Options {
     fn set(&mut self, name: &Name, value: &Expr) -> Result<(), SqlError> {
         match name.text.to_ascii_lowercase().as_str() {
             "emit" => self.emit = Some((emit(value)?, name.span)),
+            "on_error" => self.on_error = Some((on_error(value)?, name.span)),
             "errors" => self.errors = topic(value)?,
             "format" => self.format = Some(format(value)?),
             "message" => self.message = Some(Name { text: text(value)?, span: value.span }),
@@ -161,6 +166,14 @@ impl Options {
             }
         }
         Ok(())
+    }
+}
+
+fn on_error(expr: &Expr) -> Result<OnError, SqlError> {
+    match text(expr)?.to_ascii_lowercase().as_str() {
+        "fail" => Ok(OnError::Fail),
+        "skip" => Ok(OnError::Skip),
+        _ => Err(SqlError::new(expr.span, "on_error has no such value", "write 'fail' or 'skip'")),
     }
 }
 

@@ -85,7 +85,7 @@ const HINTS: &[(&str, &str, &str)] = &[
     ),
     ("for update|for share|for no key|for key share|lock", "locking", "leave it out"),
     (
-        "vacuum|analyze|reindex|checkpoint|refresh materialized|comment on|call|do|create extension|\
+        "vacuum|analyze|reindex|checkpoint|comment on|call|do|create extension|\
          create sequence|create trigger|create type|create procedure",
         "such statement",
         "docs/reference/sql.md lists all statements",

@@ -58,6 +58,11 @@ impl Cursor<'_> {
             self.dotted_name().map(Statement::PausePipeline)
         } else if self.eat("RESUME PIPELINE") {
             self.dotted_name().map(Statement::ResumePipeline)
+        } else if self.eat("FLUSH") {
+            let has_names = !matches!(self.peek(0), Token::EOF | Token::SemiColon);
+            Ok(Statement::Flush(if has_names { self.list(Self::table_name)? } else { Vec::new() }))
+        } else if self.eat("REFRESH MATERIALIZED VIEW") {
+            self.refresh()
         } else if self.eat("INSERT INTO") {
             self.insert()
         } else if self.eat("DELETE FROM") {
@@ -156,6 +161,18 @@ impl Cursor<'_> {
             self.expect(")")?;
         }
         Ok(options)
+    }
+
+    fn refresh(&mut self) -> Parsed<Statement> {
+        self.eat("CONCURRENTLY");
+        let name = self.table_name()?;
+        if self.sees("WITH NO DATA") {
+            let help = "leave out WITH NO DATA, or drop the view";
+            return Err(SqlError::new(self.span(), "a materialized view cannot be emptied", help)
+                .with_state(SqlState::FeatureNotSupported));
+        }
+        self.eat("WITH DATA");
+        Ok(Statement::Refresh(name))
     }
 
     fn create_index(&mut self) -> Parsed<Statement> {

@@ -2,6 +2,7 @@
 
 mod dialects;
 mod drivers;
+mod fresh;
 mod logins;
 mod sessions;
 
@@ -14,6 +15,7 @@ use vltava_tests::harness::{Broker, Need, Suite, Tested, process};
 pub(super) fn add(suite: &mut Suite) {
     dialects::add(suite);
     drivers::add(suite);
+    fresh::add(suite);
     logins::add(suite);
     sessions::add(suite);
 }
