@@ -163,8 +163,8 @@ impl Freshness {
 }
 
 impl Access {
-    /// Waits until a read of these topics would be fresh, and would have the caller's own commits. Returns the
-    /// warnings for the reader. It skips the topics that the caller may not read. Cancel-safe.
+    /// Waits until a read of these topics would be fresh, and would have the caller's own commits. Returns
+    /// the warnings for the reader. It skips the topics that the caller may not read. Cancel-safe.
     ///
     /// Errors: a materialized view cannot be fresh or has failing rows, or a commit is held back.
     pub async fn await_fresh(

@@ -21,8 +21,8 @@ use super::round::{Failing, Group, Lag, Layout, Outcome, Round, Step, Task};
 use super::{Entry, Running};
 use crate::Node;
 
-/// The first time for which tasks hold a request. Their response says why a read is still waiting. It doubles,
-/// because a task that is asked again also waits for its newer outputs.
+/// The first time for which tasks hold a request. Their response says why a read is still waiting.
+/// It doubles, because a task that is asked again also waits for its newer outputs.
 const TASK_HOLD_MIN: Duration = Duration::from_millis(400);
 /// An interim state can fail, so a wait that finds new failing rows in a view is repeated for this long.
 const REPEATED_MAX: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ const UNREAD_MAX: Duration = Duration::from_secs(1);
 /// Gets the reports of all nodes on the pipeline with a name.
 pub type Reports = Arc<dyn Fn(String) -> BoxFuture<'static, Vec<PipelineReport>> + Send + Sync>;
 
-/// Starts the service that runs the waits of readers. Before cluster version 7, they only check the `reports`.
+/// Starts the service that runs the waits of readers. Before cluster version 7, they only check `reports`.
 pub fn start(node: &Arc<Node>, reports: Reports) {
     let context = (node.clone(), reports);
     node.supervisor.run("wait for fresh results", &context, |(node, reports), _| async move {

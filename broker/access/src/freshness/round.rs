@@ -1,7 +1,7 @@
 //! Decides the requests of one pass through the tasks of a graph, level by level.
 //!
-//! **Invariant:** the ends of a level's inputs are asked for only after all earlier levels have replied. Their
-//! outputs are delivered by then, so these ends include them.
+//! **Invariant:** the ends of a level's inputs are asked for only after all earlier levels have replied.
+//! Their outputs are delivered by then, so these ends include them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,7 +1,7 @@
 //! Decides for the readers of one topic whether they may read, and when a wait starts.
 //!
 //! A wait that has ended proves that the topic has the results of everything before its *beginning*. At most
-//! one wait runs. The readers for which it has begun too early ask again when it ends, and share the next one.
+//! one wait runs. The readers for which it has begun too early ask again when it ends, and share the next.
 
 use std::time::Duration;
 

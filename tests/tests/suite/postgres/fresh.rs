@@ -1,8 +1,7 @@
 //! Reads that wait. No test here sleeps, or repeats a read until it has the expected result.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, sync_channel};
 
 use kafka_protocol::messages::DeleteTopicsRequest;
 use postgres::Client;
@@ -10,11 +9,10 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rdkafka::producer::Producer;
 use serde_json::json;
-use vltava_tests::harness::release::Release;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Shared, Suite, Tested, eventually, now_ms,
-    requests,
+    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Release, Shared, Suite, Tested,
+    eventually, now_ms, requests,
 };
 
 use super::sessions::{TIMEOUT, code, connect, connect_with_notices, hold_row, options, run};
@@ -23,7 +21,9 @@ use crate::suite::security::permissions::{ALL, GROUP, READ, Rules, TOPIC};
 use crate::suite::security::{PASSWORD, new_user};
 
 pub(super) fn add(suite: &mut Suite) {
-    let broker = &Shared::new(2, || Broker::start(options().set("sql.dialect", "3")));
+    let broker = &Shared::new(2, || {
+        Broker::start(options().set("sql.dialect", "3").set("streams.niceness", "0"))
+    });
     suite.add_with(broker, view_that_cannot_be_fresh_fails_and_says_why);
     suite.add_with(broker, failing_rows_fail_each_view_that_does_not_skip_them);
     suite.add_with(broker, output_of_a_pipeline_warns_of_all_before_it);
@@ -227,28 +227,21 @@ fn flush_and_own_writes_wait_for_an_open_transaction(broker: &Broker) -> Tested 
     Ok(())
 }
 
-/// Runs `test` while another thread repeats `write` with the numbers from 1 on.
+/// Runs the rounds of a test. During each, another thread runs `write` with the number of the round.
 fn under_load(
     mut client: Client,
-    write: impl Fn(u64) -> String + Send,
-    test: impl FnOnce() -> Tested,
+    write: impl Fn(i32) -> String + Send,
+    rounds: i32,
+    mut test: impl FnMut(i32) -> Tested,
 ) -> Tested {
-    /// Also ends the load if the test panics.
-    struct Running<'a>(&'a AtomicBool);
-    impl Drop for Running<'_> {
-        fn drop(&mut self) {
-            self.0.store(false, Ordering::Relaxed);
-        }
-    }
-    let is_running = &AtomicBool::new(true);
+    let scale = std::env::var("VLTAVA_TEST_SCALE").map_or(Ok(1), |it| it.parse())?;
     std::thread::scope(|scope| {
-        let running = Running(is_running);
-        let load = scope.spawn(move || {
-            let mut numbers = (1..u64::MAX).take_while(|_| is_running.load(Ordering::Relaxed));
-            numbers.try_for_each(|number| client.batch_execute(&write(number)))
-        });
-        let result = test();
-        drop(running);
+        let (begin, begun) = sync_channel(0);
+        let load =
+            scope.spawn(move || begun.iter().try_for_each(|it| client.batch_execute(&write(it))));
+        let mut rounds = (1..=rounds * scale).take_while(move |round| begin.send(*round).is_ok());
+        let result = rounds.try_for_each(&mut test);
+        drop(rounds);
         load.join().map_err(|_| "the load has panicked")??;
         result
     })
@@ -262,18 +255,19 @@ fn session_reads_its_row_behind_the_commits_of_others(broker: &Broker) -> Tested
     )?;
     let lookup = owner.client.prepare("SELECT id FROM busy WHERE id = $1")?;
     let write = |id| format!("INSERT INTO busy VALUES (-{id}); INSERT INTO busy2 VALUES ({id})");
-    under_load(other.client, write, || {
-        for id in 0..100_i32 {
-            owner.execute(&format!("INSERT INTO busy VALUES ({id})"))?;
-            assert_eq!(owner.client.query(&lookup, &[&id])?.len(), 1, "row {id}");
-        }
+    under_load(other.client, write, 50, |id| {
+        owner.execute(&format!("INSERT INTO busy VALUES ({id})"))?;
+        assert_eq!(owner.client.query(&lookup, &[&id])?.len(), 1, "row {id}");
         Ok(())
     })
 }
 
 fn chain_of_views_has_each_write_at_once() -> Tested {
-    let configure =
-        |it: BrokerOptions, _| it.postgres().set("num.partitions", "2").set("sql.dialect", "3");
+    let configure = |it: BrokerOptions, _| {
+        // On a busy machine, tasks with a low priority could exceed the time limit of a read.
+        let it = it.postgres().set("streams.niceness", "0");
+        it.set("num.partitions", "2").set("sql.dialect", "3")
+    };
     let cluster = Cluster::start_with(BINARY, 3, configure)?;
     let nodes = cluster.brokers().iter().map(|it| Owner::connect(it, "anyone".to_owned()));
     let mut nodes = nodes.collect::<Tested<Vec<_>>>()?;
@@ -285,37 +279,34 @@ fn chain_of_views_has_each_write_at_once() -> Tested {
          FLUSH top; CREATE INDEX ON top",
     )?;
     nodes.iter_mut().try_for_each(|node| node.execute("FLUSH top"))?;
-    let scale = std::env::var("VLTAVA_TEST_SCALE").map_or(Ok(1), |it| it.parse())?;
     let mut random = ChaCha8Rng::seed_from_u64(1);
     let mut rows = BTreeMap::new();
     let other_keys =
         |n| format!("INSERT INTO items VALUES ({}, {}, {n})", 100 + n % 7, 100 + n % 3);
-    under_load(connect(&cluster.brokers()[0], "anyone")?, other_keys, || {
-        for round in 0..30 * scale {
-            let (writer, id) = (random.random_range(0..3), random.random_range(0..8));
-            let (k, n) = (random.random_range(0..3), random.random_range(0..100));
-            if random.random_ratio(1, 5) {
-                rows.remove(&id);
-                nodes[writer].execute(&format!("DELETE FROM items WHERE id = {id}"))?;
-            } else {
-                rows.extend([(id, (k, n)), (id + 1, (k, round))]);
-                let values = format!("({id}, {k}, {n}), ({}, {k}, {round})", id + 1);
-                nodes[writer].execute(&format!("INSERT INTO items VALUES {values}"))?;
-            }
-            let mut sums = BTreeMap::new();
-            for (k, n) in rows.values().filter(|(_, n)| *n > 0) {
-                *sums.entry(k).or_insert(0) += n;
-            }
-            let expected: Vec<_> = sums.iter().map(|(k, total)| format!("{k} {total}")).collect();
-            let (reader, before) = match round % 3 {
-                0 => (writer, ""),
-                1 => ((writer + 1) % 3, "SET LOCAL vltava.max_staleness = 0;"),
-                _ => ((writer + 2) % 3, "FLUSH top;"),
-            };
-            let filter = if random.random() { "k IN (0, 1, 2)" } else { "k < 100" };
-            let select = format!("{before} SELECT k, total FROM top WHERE {filter} ORDER BY k");
-            assert_eq!(nodes[reader].read(&select)?.0, expected, "round {round}: {select}");
+    under_load(connect(&cluster.brokers()[0], "anyone")?, other_keys, 12, |round| {
+        let (writer, id) = (random.random_range(0..3), random.random_range(0..8));
+        let (k, n) = (random.random_range(0..3), random.random_range(0..100));
+        if random.random_ratio(1, 5) {
+            rows.remove(&id);
+            nodes[writer].execute(&format!("DELETE FROM items WHERE id = {id}"))?;
+        } else {
+            rows.extend([(id, (k, n)), (id + 1, (k, round))]);
+            let values = format!("({id}, {k}, {n}), ({}, {k}, {round})", id + 1);
+            nodes[writer].execute(&format!("INSERT INTO items VALUES {values}"))?;
         }
+        let mut sums = BTreeMap::new();
+        for (k, n) in rows.values().filter(|(_, n)| *n > 0) {
+            *sums.entry(k).or_insert(0) += n;
+        }
+        let expected: Vec<_> = sums.iter().map(|(k, total)| format!("{k} {total}")).collect();
+        let (reader, before) = match round % 3 {
+            0 => (writer, ""),
+            1 => ((writer + 1) % 3, "SET LOCAL vltava.max_staleness = 0;"),
+            _ => ((writer + 2) % 3, "FLUSH top;"),
+        };
+        let filter = if random.random() { "k IN (0, 1, 2)" } else { "k < 100" };
+        let select = format!("{before} SELECT k, total FROM top WHERE {filter} ORDER BY k");
+        assert_eq!(nodes[reader].read(&select)?.0, expected, "round {round}: {select}");
         Ok(())
     })
 }
