@@ -38,7 +38,7 @@ impl World {
             ends: group.inputs.iter().map(|it| self.end_of(it, partition as usize)).collect(),
             request: None,
         };
-        level.iter().flat_map(|group| (0..self.partitions).map(|at| task(group, at))).collect()
+        level.iter().flat_map(|group| (0..self.partitions).map(move |at| task(group, at))).collect()
     }
 
     /// Asks the task's current leader, unless that has the request. Returns whether it has replied.
@@ -67,7 +67,7 @@ impl World {
         };
         let sources = levels[0].clone();
         let before = ends(self, &sources);
-        let mut awaited = Vec::new();
+        let mut awaited: Vec<Awaited> = Vec::new();
         for step in 0..STEPS_MAX {
             awaited.retain_mut(|task| !self.has_replied(task));
             if awaited.is_empty() {

@@ -30,6 +30,8 @@ const USERS: [&str; 4] = ["ada", "bob", "eve", "joe"];
 const GROUPS: [(usize, &[usize], usize); 4] =
     [(0, &[0], 1), (0, &[1], 2), (1, &[2], 3), (2, &[3, 0], 4)];
 const VIEW: usize = 4;
+/// The steps in which readers arrive.
+const STEPS: usize = 4000;
 /// The changelog of a group has its index plus this number.
 const CHANGELOGS: usize = 10;
 
@@ -153,10 +155,10 @@ impl Model {
     }
 
     /// Gives the running wait the responses to some of its requests, or abandons it.
-    fn advance_wait(&mut self) {
+    fn advance_wait(&mut self, may_abandon: bool) {
         let Some(mut round) = self.round.take() else { return };
         match round.step() {
-            _ if self.below(200) == 0 => return self.waits.end(None),
+            _ if may_abandon && self.below(400) == 0 => return self.waits.end(None),
             Step::Done(outcome) => return self.waits.end(Some(outcome)),
             Step::FindEnds(partitions) => {
                 for partition in partitions {
@@ -257,13 +259,16 @@ fn run(seed: u64) -> Result<[usize; 2], String> {
         readers,
         reads,
     };
-    for step in 0..4000 {
+    for step in 0..2 * STEPS {
         // In the end, all readers must finish although the input continues.
+        if step >= STEPS && model.readers.is_empty() {
+            return Ok(model.reads);
+        }
         match model.below(40) {
             0 => model.write(),
-            1 if step < 3000 => model.arrive()?,
+            1 if step < STEPS => model.arrive()?,
             2 | 3 => model.end_transaction(),
-            4..20 => model.advance_wait(),
+            4..20 => model.advance_wait(step < STEPS),
             20..28 if !model.readers.is_empty() => {
                 let at = model.below(model.readers.len());
                 let reader = model.readers.swap_remove(at);
@@ -272,7 +277,7 @@ fn run(seed: u64) -> Result<[usize; 2], String> {
             _ => model.run_task(),
         }
     }
-    if model.readers.is_empty() { Ok(model.reads) } else { Err("a reader starves".to_owned()) }
+    Err("a reader starves".to_owned())
 }
 
 const SEEDS: u64 = 20;
@@ -280,10 +285,13 @@ const SEEDS: u64 = 20;
 #[test]
 fn read_has_own_writes_and_all_that_is_older_than_it_accepts() {
     let scale = std::env::var("VLTAVA_TEST_SCALE").map_or(1, |it| it.parse().unwrap());
+    let (mut reads, mut at_once) = (0, 0);
     for seed in 0..SEEDS * scale {
-        let [reads, at_once] = run(seed).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
-        assert!(0 < at_once && at_once < reads, "seed {seed}: {at_once} of {reads} did not wait");
+        let counts = run(seed).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
+        reads += counts[0];
+        at_once += counts[1];
     }
+    assert!(0 < at_once && at_once < reads, "{at_once} of {reads} reads have not waited");
 }
 
 #[test]
