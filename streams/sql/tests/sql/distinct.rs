@@ -12,6 +12,7 @@ use vltava_sql::{Plan, parse};
 use vltava_streams::REASON_HEADER;
 use vltava_streams::testing::{TestDriver, TestRecord};
 
+use crate::fuzz;
 use crate::support::{Cluster, LIMITS, START, values};
 
 /// Each element of the field `vs` is a row.
@@ -74,8 +75,7 @@ fn distinct_aggregates_equal_those_of_the_listed_values() {
         ("grace = '8 seconds', emit = 'updates'", SESSION),
         ("keep = '2 seconds'", GROUP),
     ];
-    let scale = std::env::var("VLTAVA_TEST_SCALE").map_or(1, |scale| scale.parse().unwrap());
-    for (seed, (options, from)) in (0..15 * scale).zip(statements.into_iter().cycle()) {
+    for (seed, (options, from)) in (0..fuzz::cases(15)).zip(statements.into_iter().cycle()) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut driver = driver(true, options, aggregates, from);
         if seed % 3 == 1 {
