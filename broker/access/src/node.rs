@@ -74,6 +74,12 @@ impl Node {
                 *pipelines.entry((limit, owner.principal.name().into())).or_default() += used;
             }
         }
+        for (_, view) in image.views.all() {
+            let owner = Caller::from_setting(&format!("{} ::", view.owner));
+            let Some(owner) = owner.filter(|it| self.policy.is_limited(it)) else { continue };
+            let used = pipelines.entry((Limit::PipelineBytes, owner.principal.name().into()));
+            *used.or_default() += view.bytes();
+        }
         let mut usage = self.limits.usage();
         usage.extend(image.usage());
         usage.extend(pipelines.into_iter().map(|((limit, user), used)| Usage {

@@ -21,6 +21,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, RESULTS_PREFIX, TopicId};
 
+use crate::views::{ViewCopy, ViewResult};
+
 /// What separates the name of a pipeline from the number of its rebuild.
 pub const REBUILD_INFIX: &str = "--rebuild-";
 
@@ -81,6 +83,13 @@ pub struct Uses {
     /// cluster version 7.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_view: bool,
+    /// The columns and the key of that view. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<ViewResult>,
+    /// The plain views that it reads, also through other views, by the names that they had when it was
+    /// created. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub views: BTreeMap<String, ViewCopy>,
     /// It also writes to any topic whose name starts with this.
     pub prefix: Option<String>,
     pub secrets: BTreeSet<String>,
@@ -130,11 +139,13 @@ pub struct Sampled {
 }
 
 impl Uses {
-    /// The size of its declarations, samples and offsets.
+    /// The size of its declarations, samples, offsets and views.
     pub(crate) fn copied_bytes(&self) -> usize {
         let names = self.samples.values().flat_map(|it| it.fields.iter().chain(&it.key));
-        let offsets: usize = self.starts.values().map(|it| size_of_val(&it.offsets[..])).sum();
-        self.tables.values().chain(names).map(String::len).sum::<usize>() + offsets
+        let views = self.views.values().map(ViewCopy::bytes);
+        let texts = self.tables.values().chain(names).map(String::len);
+        let offsets = self.starts.values().map(|it| size_of_val(&it.offsets[..]));
+        texts.chain(offsets).chain(views).chain(self.result.iter().map(ViewResult::bytes)).sum()
     }
 
     /// Whether the statement may write to a topic.

@@ -202,6 +202,19 @@ impl Response {
         }
         self.ready.next()
     }
+
+    /// Cancels the statement, and waits until it has undone its changes. Returns its last line if it has
+    /// ended by itself, or could not undo them.
+    pub async fn cancel(mut self) -> Option<Line> {
+        let mut last = self.ready.next_back();
+        if let Some(chunks) = &mut self.chunks {
+            chunks.close();
+            while let Some(mut chunk) = chunks.recv().await {
+                last = chunk.pop().or(last);
+            }
+        }
+        last.filter(|line| matches!(line, Line::End {} | Line::Error(_)))
+    }
 }
 
 /// A response that is complete, with its last line.

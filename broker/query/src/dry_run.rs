@@ -10,7 +10,8 @@ use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
 use vltava_sql::{
-    Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, StatementOrigin, TopicInfo,
+    Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
+    View,
 };
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
@@ -28,6 +29,8 @@ pub(super) struct Topics {
     bytes: usize,
     /// The declarations of a dry run, by their topics.
     tables: BTreeMap<String, Declaration>,
+    /// The plain views of a dry run.
+    pub(super) views: BTreeMap<String, View>,
     /// The columns of the index that `CREATE INDEX` is checking. Its query reads no other table.
     pub(super) to_index: Option<Vec<String>>,
     /// The dialect of the statement that is being bound.
@@ -38,6 +41,8 @@ pub(super) struct Topics {
     /// The same for the types of their fields.
     pub(super) wanted_shapes: RefCell<BTreeSet<String>>,
     pub(super) shapes: BTreeMap<String, Shape>,
+    /// Whether the types in records count. They do not for the columns of a view.
+    pub(super) has_shapes: bool,
     /// Those of the client's connection.
     pub(super) settings: Arc<BTreeMap<String, String>>,
 }
@@ -61,6 +66,8 @@ impl Topics {
             cluster,
             results,
             bytes: 0,
+            views: BTreeMap::new(),
+            has_shapes: true,
             to_index: None,
             tables,
             wanted,
@@ -198,6 +205,20 @@ impl Catalog for Topics {
         own.or_else(|| self.cluster.declaration_text(topic))
     }
 
+    fn view(&self, name: &str) -> Result<Option<View>, SqlError> {
+        self.views.get(name).map_or_else(|| self.cluster.view(name), |view| Ok(Some(view.clone())))
+    }
+
+    fn view_names(&self) -> Vec<String> {
+        let mut names = self.cluster.view_names();
+        names.retain(|name| !self.views.contains_key(name));
+        names.into_iter().chain(self.views.keys().cloned()).collect()
+    }
+
+    fn view_owning(&self, topic: &str) -> Option<String> {
+        self.cluster.view_owning(topic)
+    }
+
     fn setting(&self, name: &str) -> Option<String> {
         self.settings.get(name).cloned()
     }
@@ -208,6 +229,9 @@ impl Catalog for Topics {
     }
 
     fn shape(&self, topic: &str) -> Option<Shape> {
+        if !self.has_shapes {
+            return None;
+        }
         let shape = self.shapes.get(topic).cloned();
         self.wanted_shapes.borrow_mut().extend(shape.is_none().then(|| topic.to_owned()));
         shape

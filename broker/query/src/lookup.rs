@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use vltava_access::Access;
 use vltava_access::freshness::Tolerance;
 use vltava_access::look_up::{Found, Keys, LookupError};
@@ -118,7 +119,14 @@ pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, 
     let mut tables = FoundTables::new();
     let mut room = session.query_bytes() / FOUND_PER_QUERY;
     for Input { topic, span, .. } in plan.reads.iter().filter(|input| input.is_table) {
-        let Some(keys) = session.prepare(|| plan.lookup_keys(topic))? else { continue };
+        let keys = session.prepare(|| plan.lookup_keys(topic))?;
+        // The index of a materialized view has its rows without their history.
+        let is_scan = keys.is_none();
+        let is_view = session.access().metadata().view_owning(topic) == Some(topic);
+        let all = || Ok(LookupKeys { exact: Vec::new(), prefixes: vec![Bytes::new()] });
+        let Some(keys) = keys.or_else(|| (is_view && plan.reads_only_rows(topic)).then(all)) else {
+            continue;
+        };
         session.begin_reading(topic, *span)?;
         let found = match session.must_scan.take().map_or(keys, Err) {
             Ok(LookupKeys { exact, prefixes }) => {
@@ -135,6 +143,7 @@ pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, 
                 tables.insert(topic.clone(), found);
                 continue;
             }
+            Ok(_) | Err(LookupError::MustScan(_)) if is_scan => continue,
             Ok(_) => "the records do not fit into its memory".to_owned(),
             Err(LookupError::MustScan(reason)) => reason,
             Err(LookupError::Failed(code)) => return Err(failed(topic, code).into()),

@@ -3,7 +3,9 @@
 mod confirmation;
 pub(super) mod fresh;
 mod index;
+mod lists;
 pub(super) mod prepared;
+mod views;
 pub(super) mod write;
 
 use std::collections::BTreeSet;
@@ -15,7 +17,7 @@ use vltava_access::visible::is_protected;
 use vltava_findings::text::{self, plural};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ids::Offset;
-use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement, TableName};
+use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, RenameView, Statement, TableName};
 use vltava_sql::response::{Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
 use vltava_sql::{Catalog, Declaration, FIRST_DIALECT, Input, Plan, Span, SqlError, SqlState};
@@ -92,6 +94,7 @@ impl<'a> Runner<'a> {
             Statement::Flush(names) => self.flush(names),
             Statement::Refresh(name) => self.refresh(name),
             Statement::ShowTopics => self.show_topics(),
+            Statement::ShowCreate(kind, name) => self.show_create(*kind, name),
             Statement::ShowPipelines => self.show_pipelines(),
             Statement::CreatePipeline(create) if self.request.dry_run => self.try_pipeline(create),
             Statement::CreateTable(create) if self.request.dry_run => {
@@ -104,7 +107,7 @@ impl<'a> Runner<'a> {
                 ))
             }
             Statement::DropPipeline { name: Name { text, .. }, .. }
-            | Statement::DropTable { name: TableName { text, .. }, .. }
+            | Statement::RenameView(RenameView { name: TableName { text, .. }, .. })
             | Statement::CreateIndex { table: TableName { text, .. }, .. }
             | Statement::DropIndex { table: TableName { text, .. }, .. }
             | Statement::PausePipeline(Name { text, .. })
@@ -113,6 +116,12 @@ impl<'a> Runner<'a> {
             {
                 self.say(format!("{} is not changed in a dry run", text::excerpt(text)))
             }
+            Statement::Drop(drop) if self.request.dry_run => {
+                drop.names.iter().try_for_each(|name| {
+                    self.say(format!("{} is not changed in a dry run", text::excerpt(&name.text)))
+                })
+            }
+            Statement::CreateView(create) if self.request.dry_run => self.try_view(create),
             Statement::Insert(_) | Statement::Delete(_) if self.request.dry_run => {
                 self.try_write(statement)
             }
@@ -126,7 +135,9 @@ impl<'a> Runner<'a> {
                 self.drop_pipeline(name, *if_exists)
             }
             Statement::CreateTable(create) => self.create_table(create),
-            Statement::DropTable { name, if_exists } => self.drop_table(name, *if_exists),
+            Statement::CreateView(create) => self.create_view(create),
+            Statement::RenameView(rename) => self.rename_view(rename),
+            Statement::Drop(drop) => return self.drop_relations(index, drop),
             Statement::CreateIndex { table, columns } => self.create_index(table, columns),
             Statement::DropIndex { table, if_exists } => self.drop_index(table, *if_exists),
             Statement::PausePipeline(name) => self.set_paused(name, true),
@@ -332,6 +343,11 @@ impl<'a> Runner<'a> {
         let invalid =
             |reason| SqlError::new(topic.span, reason, "DROP TABLE removes a declaration");
         let name = vltava_sql::existing_name(topic, &self.topics)?.text;
+        if let Some(view) =
+            self.topics.view(&name).map_err(|it| SqlError { span: topic.span, ..it })?
+        {
+            return self.describe_view(&view);
+        }
         let table = self.topics.declaration(&name).map_err(invalid)?;
         let text = table.as_ref().map_or(name, |table| table.topic.clone());
         let topic = &Name { text, span: topic.span };
@@ -409,59 +425,6 @@ impl<'a> Runner<'a> {
         Ok((describer, is_sample))
     }
 
-    fn show_topics(&mut self) -> Result<(), Stop> {
-        #[derive(Serialize)]
-        struct Listed<'a> {
-            topic: &'a str,
-            partitions: i32,
-            kind: &'static str,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            declared_as: Option<String>,
-        }
-        let listed = |topic: &String| {
-            let info = self.topics.topic(topic)?;
-            let declared_as = self.topics.cluster.declared_name(topic);
-            let kind = if info.is_table || declared_as.is_some() { "table" } else { "stream" };
-            Some(row(&Listed { topic, partitions: info.partitions, kind, declared_as }))
-        };
-        let rows = self.session.prepare(|| {
-            let mut names = self.topics.topic_names();
-            names.sort_unstable();
-            names.iter().filter_map(listed).collect()
-        })?;
-        self.send_rows(rows, Summary::default())
-    }
-
-    fn show_pipelines(&mut self) -> Result<(), Stop> {
-        #[derive(Serialize)]
-        struct Listed<'a> {
-            pipeline: &'a str,
-            state: &'a str,
-            lag: Option<i64>,
-            /// None for a pipeline in Rust.
-            owner: Option<&'a str>,
-            reason: Option<String>,
-        }
-        let rows = self.reports(None)?.into_iter().map(|PipelineReport { status, .. }| {
-            let stopped = status.tasks.iter().find_map(|task| task.stopped.clone());
-            let waits = status.tasks.iter().find_map(|task| task.waits.as_ref());
-            let waits = waits.filter(|_| status.state == "waiting").map(ToString::to_string);
-            let error = status.tasks.iter().find_map(|task| task.error.clone());
-            let warning = status.statement.as_ref().and_then(|it| it.warnings.first().cloned());
-            let lag: i64 = status.tasks.iter().map(|task| task.lag).sum();
-            // A stopped task may have read records whose results it cannot write.
-            let is_lag_known = !status.is_lag_unknown() && (lag > 0 || stopped.is_none());
-            row(&Listed {
-                pipeline: &status.name,
-                state: &status.state,
-                lag: is_lag_known.then_some(lag),
-                owner: status.statement.as_ref().map(|statement| statement.owner.as_str()),
-                reason: status.reason.clone().or(stopped).or(error).or(waits).or(warning),
-            })
-        });
-        self.send_rows(rows.collect(), Summary::default())
-    }
-
     /// The pipelines that the caller may describe. Warns of nodes that do not respond.
     fn reports(&mut self, name: Option<String>) -> Result<Vec<PipelineReport>, Stop> {
         let (reports, unanswered) = self.session.reports(name)?;
@@ -488,11 +451,30 @@ impl<'a> Runner<'a> {
         let earlier_rows = plan.as_ref().ok().and_then(|plan| self.earlier_rows(create, plan));
         let command = self.session.sql().create_statement(create, &self.topics.samples, token);
         let created = self.session.complete(command)??;
+        let stored = match &created {
+            Created::Done { fence, .. } if create.view.is_some() => Some(fence.clone()),
+            _ => None,
+        };
+        let reported = self.report_creation(index, create, plan, earlier_rows, created);
+        match (reported, stored) {
+            (Err(stop), Some(fence)) => Err(self.abandon_view(create, &fence, stop)),
+            (reported, _) => reported,
+        }
+    }
+
+    fn report_creation(
+        &mut self,
+        index: usize,
+        create: &CreatePipeline,
+        plan: Result<Plan, SqlError>,
+        earlier_rows: Option<String>,
+        created: Created,
+    ) -> Result<Option<Line>, Stop> {
         // A replacement has had its warnings with its preview. The check is only advice, and may fail.
-        if let Ok(plan) = &plan
-            && !matches!(created, Created::Done { replaces: true, .. })
+        if let Ok(plan) = plan
+            && !matches!(created, Created::Done { replaces: true, .. } | Created::Exists)
         {
-            let warnings = match self.check_fields(plan) {
+            let warnings = match self.check_fields(&plan) {
                 Err(Stop::Failed(SqlError { message, .. })) => {
                     vec![format!("the fields were not checked: {message}")]
                 }
@@ -505,7 +487,13 @@ impl<'a> Runner<'a> {
         }
         match created {
             Created::Preview(preview) => Ok(Some(confirmation::ask(index, preview))),
-            Created::Done { notes, replaces } => {
+            Created::Exists => {
+                self.say(format!("{} exists already", create.name.text)).map(|()| None)
+            }
+            Created::Done { notes, fence, .. } if create.view.is_some() => {
+                self.fill_view(create, &fence, notes).map(|()| None)
+            }
+            Created::Done { notes, replaces, .. } => {
                 let done = match (replaces, create.rebuild) {
                     (true, true) => "is being rebuilt",
                     (true, false) => "replaced",
@@ -578,16 +566,6 @@ impl<'a> Runner<'a> {
             self.warn_of_other_keys(&create.name)?;
         }
         notes.into_iter().flatten().try_for_each(|note| self.say(note))
-    }
-
-    fn drop_table(&mut self, name: &TableName, if_exists: bool) -> Result<(), Stop> {
-        let name = &self.table_name(name)?;
-        let topic = self.session.complete(self.session.sql().drop_table(name, if_exists))??;
-        let name = text::excerpt(&name.text);
-        self.say(match topic {
-            Some(topic) => format!("table {name} dropped; the topic {topic} and its records stay"),
-            None => format!("table {name} does not exist"),
-        })
     }
 
     fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {

@@ -8,6 +8,7 @@ use vltava_sql::{DIALECT, Plan, Sample, ast};
 use vltava_streams::{OperatorKind, Program};
 
 use super::catalog::SqlCatalog;
+use super::views::copies_of;
 
 /// Returns the resources that the plan of a new statement uses.
 pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {
@@ -39,6 +40,8 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
         table: writes.topic.clone().filter(|_| writes.is_table),
         table_layout: None,
         is_view: writes.is_view,
+        result: None,
+        views: copies_of(plan),
         prefix: writes.prefix.clone(),
         secrets: plan.secrets.iter().cloned().collect(),
         workers: plan.workers().cloned().collect(),
@@ -73,6 +76,7 @@ pub(super) fn bind_stored(catalog: &SqlCatalog, statement: &Statement) -> Result
     uses.table_layout = statement.uses.table_layout;
     uses.starts.clone_from(&statement.uses.starts);
     uses.derived.clone_from(&statement.uses.derived);
+    uses.result.clone_from(&statement.uses.result);
     if uses != statement.uses {
         return Err(
             "its statement now uses other topics than when it was created: replace it".to_owned()

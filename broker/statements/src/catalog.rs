@@ -10,18 +10,20 @@ use vltava_metadata::config::topic::{INDEX_COLUMNS, ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Sampled, Statement};
+use vltava_metadata::views::ViewCopy;
 use vltava_pipelines::indexes;
 use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::{
-    Catalog, DatabaseTable, Declaration, FIRST_DIALECT, SECOND_DIALECT, Sample, StatementOrigin,
-    TopicInfo,
+    Catalog, DatabaseTable, Declaration, FIRST_DIALECT, SECOND_DIALECT, Sample, SqlError,
+    StatementOrigin, TopicInfo, View,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
 
 use super::SqlAccess;
 use super::secrets;
+use super::views::view_of;
 
 /// What the newest records of some topics have.
 pub type Samples = BTreeMap<String, Arc<Sample>>;
@@ -40,6 +42,8 @@ pub struct SqlCatalog {
     schemas: Arc<Mutex<BTreeMap<String, SchemaLookup>>>,
     /// For a stored statement, the texts of its declarations.
     tables: BTreeMap<String, String>,
+    /// For a stored statement, its copies of plain views.
+    views: BTreeMap<String, ViewCopy>,
     samples: Samples,
     /// `None` for the current version of the cluster.
     version: Option<ClusterVersion>,
@@ -68,6 +72,7 @@ impl SqlAccess<'_> {
             partitions: BTreeMap::new(),
             schemas: Arc::default(),
             tables: BTreeMap::new(),
+            views: BTreeMap::new(),
             samples: Samples::new(),
             version: None,
             is_stored: false,
@@ -181,6 +186,23 @@ impl Catalog for SqlCatalog {
         self.access.metadata().visible_topic(topic)?.config.get(TABLE).cloned()
     }
 
+    fn view(&self, name: &str) -> Result<Option<View>, SqlError> {
+        if self.is_stored {
+            return Ok(self.views.get(name).cloned().map(view_of));
+        }
+        SqlAccess(&self.access).readable_view(name)
+    }
+
+    fn view_names(&self) -> Vec<String> {
+        let image = self.access.unchecked_node().metadata.image();
+        let names = image.views.all().map(|(_, view)| &view.name);
+        names.filter(|name| SqlAccess(&self.access).sees(name)).cloned().collect()
+    }
+
+    fn view_owning(&self, topic: &str) -> Option<String> {
+        self.access.metadata().view_owning(topic).map(str::to_owned)
+    }
+
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
         self.samples.get(topic).cloned()
     }
@@ -239,6 +261,7 @@ impl SqlCatalog {
             partitions,
             schemas,
             tables,
+            views: statement.uses.views.clone(),
             samples,
             // Its plan must not depend on how much of the metadata this node has.
             version: (statement.dialect != FIRST_DIALECT).then_some(ClusterVersion::V6),

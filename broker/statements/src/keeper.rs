@@ -24,7 +24,7 @@ use vltava_access::freshness::catch_up_statement;
 use vltava_base::supervisor::Watchdog;
 use vltava_base::tasks::Task;
 use vltava_metadata::decide::statements::{
-    begin_switch, delete_state, fenced, finish_drop, finish_switch,
+    begin_switch, complete_switch, delete_state, fenced, finish_drop,
 };
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::statements::{Fence, Phase, Statement, base_name, rebuild_of};
@@ -233,7 +233,7 @@ async fn switch(node: &Arc<Node>, fence: &Fence) -> Result<(), String> {
     let commit = offsets::commit(node.clone(), fence.name.clone(), positions, Some(fence.clone()));
     commit.await.map_err(|code| failed(&code))?;
 
-    let switched = node.controller.change_statement(&|image| finish_switch(image, fence)).await;
+    let switched = node.controller.change_views(&|image| complete_switch(image, fence)).await;
     switched.map_err(|error| failed(&error))?;
     tracing::info!(pipeline = fence.name, "switched to the rebuilt statement");
     Ok(())

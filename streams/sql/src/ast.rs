@@ -57,6 +57,16 @@ impl TableName {
         Self { text: parts.join("."), span, spelling }
     }
 
+    /// The name without `public.` or `vltava.public.`, which is how dialect 3 reads it.
+    pub(crate) fn in_public(&self) -> Name {
+        let own = ["public.", "vltava.public."].iter().find_map(|schema| {
+            let (start, own) = self.text.split_at_checked(schema.len())?;
+            start.eq_ignore_ascii_case(schema).then_some(own)
+        });
+        let own = own.filter(|_| self.spelling != Spelling::Whole).unwrap_or(&self.text);
+        Name { text: own.to_owned(), span: self.span }
+    }
+
     /// The identifier that may be a schema, and the rest.
     pub(crate) fn split_schema(&self) -> Option<(&str, &str)> {
         self.text.split_once('.').filter(|_| self.spelling != Spelling::Whole)
@@ -79,11 +89,11 @@ pub enum Statement {
         if_exists: bool,
     },
     CreateTable(CreateTable),
-    /// Removes a declaration. The topic stays.
-    DropTable {
-        name: TableName,
-        if_exists: bool,
-    },
+    CreateView(CreateView),
+    RenameView(RenameView),
+    Drop(DropRelations),
+    /// `SHOW CREATE {TABLE | VIEW | MATERIALIZED VIEW} name`
+    ShowCreate(ObjectKind, TableName),
     /// `CREATE INDEX ON table [(columns)]`. A table has at most one index, so a name is ignored.
     CreateIndex {
         table: TableName,
@@ -142,6 +152,54 @@ pub struct MaterializedView {
     pub columns: Vec<Name>,
     /// Whether `CREATE` returns before the view is filled.
     pub with_no_data: bool,
+}
+
+/// `CREATE [OR REPLACE] VIEW name [(columns)] AS query`
+#[derive(Clone, Debug, PartialEq)]
+pub struct CreateView {
+    pub name: Name,
+    pub or_replace: bool,
+    /// It has the names of the columns.
+    pub query: Query,
+    /// The query, as it was written.
+    pub text: String,
+}
+
+/// `ALTER {VIEW | TABLE} [IF EXISTS] name RENAME TO name`
+#[derive(Clone, Debug, PartialEq)]
+pub struct RenameView {
+    pub kind: ObjectKind,
+    pub name: TableName,
+    pub if_exists: bool,
+    pub to: Name,
+}
+
+/// `DROP {TABLE | VIEW | MATERIALIZED VIEW} [IF EXISTS] name, … [RESTRICT | CASCADE]`
+#[derive(Clone, Debug, PartialEq)]
+pub struct DropRelations {
+    pub kind: ObjectKind,
+    pub names: Vec<TableName>,
+    pub if_exists: bool,
+    pub cascades: bool,
+}
+
+/// The kind of relation that a statement names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectKind {
+    Table,
+    View,
+    MaterializedView,
+}
+
+impl ObjectKind {
+    /// Its words, in lower case.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Table => "table",
+            Self::View => "view",
+            Self::MaterializedView => "materialized view",
+        }
+    }
 }
 
 /// `INSERT INTO table [(columns)] VALUES (…), …`

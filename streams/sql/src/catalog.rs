@@ -8,6 +8,8 @@ use vltava_streams::{Keys, Sink};
 
 use crate::column::Shape;
 use crate::declaration::Declaration;
+use crate::error::SqlError;
+use crate::view::View;
 
 /// The dialect that release 1.0 runs. Statements get it until the cluster has version 6.
 pub const FIRST_DIALECT: u16 = 1;
@@ -61,6 +63,22 @@ pub trait Catalog {
     /// The stored text of a topic's declaration. An implementation with many topics must not parse it.
     fn declaration_text(&self, topic: &str) -> Option<String> {
         self.declaration(topic).ok()?.map(|table| table.to_string())
+    }
+
+    /// The plain view with this name, or `None` if there is none or it is hidden. The error says why the
+    /// author cannot read it, and needs no position.
+    fn view(&self, _name: &str) -> Result<Option<View>, SqlError> {
+        Ok(None)
+    }
+
+    /// The names of all visible plain views.
+    fn view_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The materialized view whose rows or errors are in a visible topic.
+    fn view_owning(&self, _topic: &str) -> Option<String> {
+        None
     }
 
     /// The value of a setting of the client's connection. The name is in lower case.

@@ -26,6 +26,7 @@ use crate::plan::tree::weighted::Weighted;
 use crate::plan::tree::{NamedFields, Node, Op, Reading, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query, quoted};
 use crate::value::{Cutoff, Failure, Value, with_arena};
+use crate::view::View;
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
 pub const QUERY_RESULT: &str = "__query.result";
@@ -175,7 +176,7 @@ impl Plan {
         // The first rows of a query that does not end are a table, whose changes have no limit.
         let is_ranked = emit_changes && !query.order_by.is_empty();
         let limit = limit.filter(|_| !is_ranked).map(|(limit, _)| limit);
-        let span = bound.tree.root.span;
+        let span = bound.tree.uses.views.place(bound.tree.root.span);
         let table_columns = Arc::new(table_columns::find(&bound.tree, now, catalog)?);
         Ok(Self {
             limit,
@@ -201,6 +202,7 @@ impl Plan {
         let columns =
             output.fields.iter().map(|(name, _)| name.as_deref().unwrap_or("*").to_owned());
         let slots = output.fields.iter().map(|it| it.1).chain(output.time).chain(output.headers);
+        let in_statement = |it: &Name| Name { span: tree.uses.views.place(it.span), ..it.clone() };
         let mut plan = Self {
             reads,
             writes,
@@ -210,7 +212,7 @@ impl Plan {
             secrets: tree.uses.secrets.clone(),
             schemas: tree.uses.schemas.clone(),
             new_schema: tree.uses.new_schema.clone(),
-            calls: tree.uses.calls.clone(),
+            calls: tree.uses.calls.iter().map(in_statement).collect(),
             stores: Vec::new(),
             needs_order: false,
             has_partials: false,
@@ -271,6 +273,11 @@ impl Plan {
     /// The declarations that it was bound with, by the names that it has for them.
     pub fn tables(&self) -> &BTreeMap<String, Declaration> {
         &self.tree.uses.tables
+    }
+
+    /// The plain views that it has expanded, also within other views, by their names.
+    pub fn views(&self) -> &BTreeMap<String, View> {
+        &self.tree.uses.views.all
     }
 
     /// The parts of [samples](Catalog::sample) that it was bound with, by their topics.
@@ -518,6 +525,16 @@ impl Plan {
     pub fn lookup_keys(&self, topic: &str) -> Option<Result<LookupKeys, String>> {
         let conditions = KeyConditions::of(&self.tree, topic)?.ok()?;
         Some(with_arena(|arena| conditions.keys(&[], arena)).map_err(|it| it.to_string()))
+    }
+
+    /// Whether a query needs only the current rows of a topic with an index, and none of its history.
+    pub fn reads_only_rows(&self, topic: &str) -> bool {
+        self.tree.root.all().into_iter().all(|node| match &*node.source {
+            Source::Scan { topic: own, record, .. } if own == topic => {
+                self.tree.columns[*record].index.is_some()
+            }
+            _ => true,
+        })
     }
 
     /// The timestamp before which a query ignores the records of a topic, so the caller need not read them.

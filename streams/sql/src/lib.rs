@@ -49,6 +49,7 @@ mod rules;
 pub mod run;
 mod syntax;
 mod value;
+mod view;
 pub mod write;
 
 pub use catalog::{
@@ -70,3 +71,4 @@ pub use plan::prepared::Signature;
 pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
 pub use value::array::{quoted_element, text_elements};
 pub use value::free_thread_buffers;
+pub use view::{View, view_statement};

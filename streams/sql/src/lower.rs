@@ -181,6 +181,7 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
 
 impl Lowering<'_> {
     fn at(&self, span: Span) {
+        let span = self.tree.uses.views.place(span);
         self.app.at(span.line, span.column);
     }
 

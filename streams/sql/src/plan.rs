@@ -20,7 +20,7 @@ pub(crate) mod inference;
 mod join;
 mod join_order;
 mod keys;
-mod materialized;
+pub(crate) mod materialized;
 pub(crate) mod options;
 mod originals;
 mod outer;
@@ -47,6 +47,7 @@ mod tables;
 mod times;
 pub(crate) mod tree;
 pub(crate) mod types;
+pub(crate) mod views;
 mod windows;
 mod workers;
 
@@ -69,6 +70,7 @@ pub(crate) use originals::has_open_type;
 use prepared::{Purpose, Signature};
 use select::Selected;
 use tree::{Column, Key, KeyForm, Keyed, Member, NamedFields, Node, Op, Slot, Store, Tree, Uses};
+use views::{Expansion, ParsedViews};
 
 /// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
 const RELATIONS_MAX: usize = 64;
@@ -106,12 +108,21 @@ pub(crate) fn bind_pipeline(
     create: &CreatePipeline,
     catalog: &dyn Catalog,
 ) -> Result<Bound, SqlError> {
+    let views = ParsedViews::new();
+    bind_pipeline_with(create, catalog, &views).map_err(|error| views.explain(error))
+}
+
+fn bind_pipeline_with(
+    create: &CreatePipeline,
+    catalog: &dyn Catalog,
+    views: &ParsedViews,
+) -> Result<Bound, SqlError> {
     let options = Options::of_pipeline(&create.name.text, &create.options)?;
     if let Some((_, span)) = options.on_error.filter(|_| create.view.is_none()) {
         let help = "leave it out: a pipeline always skips the rows that fail";
         return Err(SqlError::new(span, "only a materialized view has the option on_error", help));
     }
-    let mut binder = Binder::new(catalog, Rules::of_pipeline(catalog), options, None);
+    let mut binder = Binder::new(catalog, views, Rules::of_pipeline(catalog), options, None);
     if create.view.is_some() {
         binder.begin_view(create)?;
     }
@@ -137,15 +148,26 @@ pub(crate) fn bind_pipeline(
 pub(crate) fn bind_query<'a>(
     query: &'a Query,
     options: Options,
-    (now, ends): (Timestamp, bool),
+    run: (Timestamp, bool),
     catalog: &'a dyn Catalog,
+    purpose: Purpose<'a>,
+) -> Result<(Bound, Signature), SqlError> {
+    let views = ParsedViews::new();
+    bind_query_with(query, options, run, (catalog, &views), purpose).map_err(|it| views.explain(it))
+}
+
+fn bind_query_with<'a>(
+    query: &'a Query,
+    options: Options,
+    (now, ends): (Timestamp, bool),
+    (catalog, views): (&'a dyn Catalog, &'a ParsedViews),
     purpose: Purpose<'a>,
 ) -> Result<(Bound, Signature), SqlError> {
     let rules = Rules::of_query(catalog);
     let new = |options, purpose| Binder {
         purpose,
         ends,
-        ..Binder::new(catalog, rules, options, Some(now))
+        ..Binder::new(catalog, views, rules, options, Some(now))
     };
     let second = (ends && rules.has_materialized_views).then(|| (options.clone(), purpose.clone()));
     let finish = |mut binder: Binder<'a>, (selected, signature)| {
@@ -189,6 +211,7 @@ struct Binder<'a> {
     looking_up: Vec<Input>,
     /// The queries of `WITH` that are visible, the innermost last.
     with: Vec<&'a (Name, Query)>,
+    views: Expansion<'a>,
     columns: Vec<Column>,
     shapes: shapes::Shapes,
     reads: Vec<Input>,
@@ -279,6 +302,7 @@ impl Relation {
 impl<'a> Binder<'a> {
     fn new(
         catalog: &'a dyn Catalog,
+        views: &'a ParsedViews,
         rules: Rules,
         options: Options,
         now: Option<Timestamp>,
@@ -295,6 +319,7 @@ impl<'a> Binder<'a> {
             needs_streams: false,
             looking_up: Vec::new(),
             with: Vec::new(),
+            views: views.expansion(),
             columns: Vec::new(),
             shapes: shapes::Shapes::default(),
             reads: Vec::new(),
@@ -512,8 +537,9 @@ impl<'a> Binder<'a> {
 
     /// Checks the limits, with this many more columns.
     fn check_size(&self, span: Span, more: usize) -> Result<(), SqlError> {
-        let message = if self.relations > RELATIONS_MAX {
-            format!("the statement reads more than {RELATIONS_MAX} topics and subqueries")
+        let most = if self.rules.has_views { views::RELATIONS_MAX } else { RELATIONS_MAX };
+        let message = if self.relations > most {
+            format!("the statement reads more than {most} topics and subqueries")
         } else if self.columns.len() + more > COLUMNS_MAX {
             format!("the statement has more than {COLUMNS_MAX} columns")
         } else {

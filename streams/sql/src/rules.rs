@@ -43,6 +43,8 @@ pub(crate) struct Rules {
     pub(crate) reads_compacted_as_table: bool,
     /// A table that a statement writes has a declaration with the types and the key of the result.
     pub(crate) declares_results: bool,
+    /// Plain views are expanded, and a statement may have more relations.
+    pub(crate) has_views: bool,
 
     // The plan: its operators, its stores, and the records that it writes.
     /// A value keeps its union branch, its message and its precision, or is rejected. Otherwise, see
@@ -122,6 +124,7 @@ impl Rules {
             has_schemas: language >= 3,
             reads_compacted_as_table: language >= 3,
             declares_results: language >= 3,
+            has_views: language >= 3,
 
             preserves_types: plan >= 2,
             distinguishes_quoted_fields: plan >= 2,

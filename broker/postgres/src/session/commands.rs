@@ -72,11 +72,24 @@ impl Session {
             return Ok(wait(&mut self.connection, self.deadline, work).await??);
         }
         let mut response = self.start(prepared, arguments).await?;
-        // It cannot be canceled, because it might take effect all the same.
+        // Only a materialized view can be canceled. Any other change might take effect all the same.
+        let is_cancelable =
+            matches!(&prepared.statement, Statement::CreatePipeline(it) if it.view.is_some());
         loop {
-            match response.next().await {
-                Some(Line::End {}) => break,
-                other => self.report(other)?,
+            let line = if is_cancelable {
+                wait(&mut self.connection, self.deadline, response.next()).await
+            } else {
+                Ok(response.next().await)
+            };
+            match line {
+                Ok(Some(Line::End {})) => break,
+                Ok(other) => self.report(other)?,
+                Err(stop @ Stop::Failed(_)) => match response.cancel().await {
+                    Some(Line::End {}) => break,
+                    Some(Line::Error(error)) => return Err(error.into()),
+                    _ => return Err(stop),
+                },
+                Err(stop) => return Err(stop),
             }
         }
         self.transaction.lasting_changes += 1;
@@ -180,14 +193,17 @@ fn command_tag(statement: &Statement, rows: u64) -> String {
         Statement::Insert(_) => return format!("INSERT 0 {rows}"),
         Statement::Delete(_) => return format!("DELETE {rows}"),
         Statement::Explain(_) => "EXPLAIN",
+        Statement::CreatePipeline(create) if create.view.is_some() => "CREATE MATERIALIZED VIEW",
         Statement::CreatePipeline(_) => "CREATE PIPELINE",
+        Statement::CreateView(_) => "CREATE VIEW",
+        Statement::RenameView(it) => return format!("ALTER {}", it.kind.words().to_uppercase()),
+        Statement::Drop(it) => return format!("DROP {}", it.kind.words().to_uppercase()),
         Statement::DropPipeline { .. } => "DROP PIPELINE",
         Statement::PausePipeline(_) => "PAUSE PIPELINE",
         Statement::ResumePipeline(_) => "RESUME PIPELINE",
         Statement::Flush(_) => "FLUSH",
         Statement::Refresh(_) => "REFRESH MATERIALIZED VIEW",
         Statement::CreateTable(_) => "CREATE TABLE",
-        Statement::DropTable { .. } => "DROP TABLE",
         Statement::CreateIndex { .. } => "CREATE INDEX",
         Statement::DropIndex { .. } => "DROP INDEX",
         _ => return format!("SELECT {rows}"),

@@ -67,6 +67,7 @@ fn fixed_columns(statement: &Statement) -> Option<Vec<Column>> {
         Statement::Describe(_) => {
             &[("field", Text), ("types", Text), ("nulls", BigInt), ("example", Text)]
         }
+        Statement::ShowCreate(..) => &[("statement", Text)],
         Statement::ShowTopics => {
             &[("topic", Text), ("partitions", Integer), ("kind", Text), ("declared_as", Text)]
         }

@@ -11,6 +11,7 @@ use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::Caller;
 use vltava_metadata::statements::{Fence, Statement, Uses, namespace_of};
+use vltava_metadata::views::ViewResult;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicName;
 
@@ -68,7 +69,8 @@ impl Running {
             let topic = new_topic(&name, partitions, &[&CHANGELOG_CONFIG[..], policy].concat());
             return create(node, topic, follows, Some(self)).await;
         }
-        if !uses.writes_to(&name) {
+        // The topics of a materialized view are created and deleted with it.
+        if !uses.writes_to(&name) || uses.is_view {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
         let owner = self.owner(node)?;
@@ -91,7 +93,13 @@ pub(crate) fn output_topic(uses: &Uses, name: &str) -> NewTopic {
     } else {
         &[]
     };
-    new_topic(&TopicName::new(name), widest(uses), configs)
+    let mut topic = new_topic(&TopicName::new(name), widest(uses), configs);
+    let view = uses.result.as_ref().filter(|_| uses.table.as_deref() == Some(name));
+    for (key, value) in view.into_iter().flat_map(ViewResult::settings) {
+        topic.configs.retain(|(other, _)| other != key);
+        topic.configs.push((key.to_owned(), Some(value)));
+    }
+    topic
 }
 
 fn widest(uses: &Uses) -> i32 {

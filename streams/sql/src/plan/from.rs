@@ -150,7 +150,7 @@ impl<'a> Binder<'a> {
         Ok(joined)
     }
 
-    fn subquery(&mut self, query: &'a ast::Query) -> Result<Joined, SqlError> {
+    pub(super) fn subquery(&mut self, query: &'a ast::Query) -> Result<Joined, SqlError> {
         let mut selected = self.query(query, false)?;
         if matches!(*selected.rows.node.source, Source::Nothing) {
             return Err(needs_from(selected.rows.node.span));
@@ -161,12 +161,12 @@ impl<'a> Binder<'a> {
         Ok(Joined { rows: selected.rows, relations: vec![selected.relation], window: None })
     }
 
-    /// A query of `WITH`, or a topic.
+    /// A query of `WITH`, a plain view, or a topic.
     fn named(&mut self, name: &TableName) -> Result<Joined, SqlError> {
         let known = self.with.iter().map(|(own, _)| own.text.as_str());
         let text = self.spelled(&Name { text: name.text.clone(), span: name.span }, known).text;
         let Some(at) = self.with.iter().rposition(|(own, _)| own.text == text) else {
-            return self.scan(name, Reading::Records, None);
+            return self.view_or_scan(name, Reading::Records, None);
         };
         // It sees only the queries before it.
         let later = self.with.split_off(at);
@@ -180,14 +180,18 @@ impl<'a> Binder<'a> {
     }
 
     /// A topic, a declared table, or a relation of PostgreSQL's catalog.
-    fn scan(
+    pub(super) fn scan(
         &mut self,
         written: &TableName,
         reading: Reading,
         selected: Option<&Expr>,
     ) -> Result<Joined, SqlError> {
         let span = written.span;
-        let (name, table) = if self.now.is_none() {
+        let (name, table) = if let Some(topic) = self.input_of_view(written) {
+            let exact = TableName::from(Name { text: topic.clone(), span });
+            let table = self.declaration(&topic, reading, &exact)?;
+            (topic, table)
+        } else if self.now.is_none() {
             let name = name_in_pipeline(written, self.catalog)?;
             if name != written.text {
                 self.note_change(span, || {
@@ -205,7 +209,7 @@ impl<'a> Binder<'a> {
             let table = self.declaration(&name, reading, written)?;
             (name, table)
         };
-        if name != written.text {
+        if name != written.text && written.split_schema().is_some() {
             self.qualified.insert(written.text.clone());
         }
         let Some(table) = table else {
@@ -244,7 +248,7 @@ impl<'a> Binder<'a> {
             if is_catalog { Some(pg_catalog::Relation::TOPIC) } else { self.catalog.topic(topic) };
         let Some(info) = info else {
             self.catalog.report_missing(topic);
-            let names = self.catalog.topic_names();
+            let names = [self.catalog.topic_names(), self.catalog.view_names()].concat();
             // A name in a pipeline cannot have a schema.
             let own = topic.strip_prefix("public.").filter(|own| names.iter().any(|it| it == own));
             let help = match own.or_else(|| closest(topic, names.iter().map(String::as_str))) {
@@ -372,7 +376,7 @@ impl<'a> Binder<'a> {
     ) -> Result<Joined, SqlError> {
         match &expr.kind {
             ExprKind::Path(path) if self.with.iter().all(|(own, _)| own.text != dotted(path)) => {
-                self.scan(&TableName::of_path(path, expr.span), reading, message)
+                self.view_or_scan(&TableName::of_path(path, expr.span), reading, message)
             }
             _ => {
                 let help = "use a subquery by itself: with GROUP BY, it is a table";

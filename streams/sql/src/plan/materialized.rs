@@ -54,7 +54,7 @@ impl Binder<'_> {
 }
 
 /// The error for a construct of dialect 3 in an earlier one.
-pub(super) fn needs_dialect(what: &str, span: Span) -> SqlError {
+pub(crate) fn needs_dialect(what: &str, span: Span) -> SqlError {
     let help = "select it with `vltava config alter cluster --set sql.dialect=3`; after an upgrade, run \
         `vltava cluster finalize` first";
     SqlError::new(span, format!("{what} needs dialect 3 of SQL"), help)

@@ -124,8 +124,13 @@ impl Binder<'_> {
         spans: &[Span],
     ) -> Result<(), SqlError> {
         self.check_target(create, output)?;
-        self.check_indexed_target(&create.target, output)?;
-        let warnings = [self.other_key(create, output), self.grouped_lookup(node)];
+        // A materialized view sets the index and the declaration of its topic itself.
+        let mut other_key = None;
+        if create.view.is_none() {
+            self.check_indexed_target(&create.target, output)?;
+            other_key = self.other_key(create, output);
+        }
+        let warnings = [other_key, self.grouped_lookup(node)];
         self.uses.warnings.extend(warnings.into_iter().flatten());
         let root = match &*node.source {
             Source::Weighted(Weighted::Source(source)) if output.is_copy => &source.input,

@@ -36,6 +36,8 @@ pub struct Signature {
     /// The fields of each such object, if they are known.
     stars: Vec<Option<Vec<String>>>,
     literals: TypedLiterals,
+    /// If some of those are in views, their places are valid only for the same texts.
+    views: Option<u32>,
 }
 
 /// The lines and columns of the operands that get another type from their context, and that type.
@@ -256,6 +258,7 @@ impl Binder<'_> {
             let types = inferred.parameters.iter().map(|ty| ty.unwrap_or(ColumnType::Text));
             signature.parameters = types.collect();
             signature.literals.clone_from(&inferred.literals);
+            signature.views = self.uses.views.hash_for(signature.literals.keys().map(|it| it.0));
         }
         Ok(signature)
     }
@@ -283,7 +286,8 @@ impl Binder<'_> {
         selected: &mut Selected,
     ) -> Result<(), SqlError> {
         let items = std::mem::take(&mut selected.relation.items);
-        if !items.iter().map(|(name, _)| name).eq(&signature.items) {
+        let views = self.uses.views.hash_for(signature.literals.keys().map(|it| it.0));
+        if !items.iter().map(|(name, _)| name).eq(&signature.items) || views != signature.views {
             let message = "the columns have changed since the statement was prepared";
             return Err(SqlError::new(Span::default(), message, "prepare it again")
                 .with_state(SqlState::StaleStatement));

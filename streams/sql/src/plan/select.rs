@@ -76,6 +76,7 @@ impl<'a> Binder<'a> {
         query: &'a Query,
         is_answer: bool,
     ) -> Result<Selected, SqlError> {
+        self.descend(query.selects[0].span)?;
         let depth = self.with.len();
         self.with.extend(&query.with);
         // A condition around a set operation or a `LIMIT` cannot limit a ranking within it.
@@ -89,6 +90,7 @@ impl<'a> Binder<'a> {
         };
         self.limited = limited;
         self.with.truncate(depth);
+        self.views.levels -= 1;
         selected.relation.rename(&query.columns)?;
         match (query.order_by.first(), self.purpose.limit(query)?) {
             (_, Some(_)) if is_answer && self.ends => {

@@ -180,6 +180,7 @@ impl Binder<'_> {
     /// Notes that a part of a new pipeline would mean something else in dialect 2.
     pub(super) fn note_change(&mut self, span: Span, change: impl FnOnce() -> String) {
         if self.now.is_none() && !self.catalog.origin().is_stored && span.line > 0 {
+            let span = self.uses.views.place(span);
             self.uses.changes.entry((span.line, span.column)).or_insert_with(change);
         }
     }

@@ -23,11 +23,13 @@ const HINTS: &[(&str, &str, &str)] = &[
         UNDECLARED,
     ),
     ("create temporary|create temp", "temporary table", "write CREATE TABLE, or a query of WITH"),
+    ("create sink", "CREATE SINK", PIPELINE),
     (
-        "create view|create materialized|create or replace view|create sink",
-        "view or sink",
-        PIPELINE,
+        "create view|create or replace view",
+        "plan of a plain view",
+        "explain a SELECT from the view",
     ),
+    ("create recursive", "recursive view", "write each level as a JOIN"),
     (
         "create topic",
         "CREATE TOPIC",
@@ -46,10 +48,14 @@ const HINTS: &[(&str, &str, &str)] = &[
     ),
     ("update|truncate", "UPDATE or TRUNCATE", BY_KEY),
     ("alter table", "ALTER TABLE", "declare it again with CREATE OR REPLACE TABLE"),
-    ("show create table", "SHOW CREATE TABLE", "DESCRIBE name shows the declaration"),
+    (
+        "alter view|alter materialized",
+        "such ALTER",
+        "write CREATE OR REPLACE with the new definition, or ALTER VIEW name RENAME TO name",
+    ),
     ("alter", "ALTER", "write CREATE OR REPLACE PIPELINE with the new statement"),
     (
-        "drop stream|drop topic|drop view|drop materialized|terminate",
+        "drop stream|drop topic|terminate",
         "such statement",
         "write DROP PIPELINE name, or run `vltava topic delete`",
     ),

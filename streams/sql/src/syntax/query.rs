@@ -221,6 +221,11 @@ fn query_of(select: Select) -> Query {
     Query { with, selects: vec![select], operator: SetOperator::UnionAll, order_by, limit, columns }
 }
 
+/// The query `SELECT * FROM (query)`.
+pub(crate) fn select_all_of(span: Span, query: Query) -> Query {
+    query_of(select_all(span, Box::new(query)))
+}
+
 /// `SELECT * FROM (query)`
 fn select_all(span: Span, query: Box<Query>) -> Select {
     let from =

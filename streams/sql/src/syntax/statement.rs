@@ -5,12 +5,14 @@ use sqlparser::tokenizer::Token;
 use super::cursor::{Cursor, Parsed};
 use super::tokens::is_one_of;
 use crate::ast::{
-    CreatePipeline, CreateTable, Expr, MaterializedView, Name, Statement, Target, TypeName,
+    CreatePipeline, CreateTable, Expr, MaterializedView, Name, Statement, TableName, Target,
+    TypeName,
 };
 use crate::error::{SqlError, SqlState};
 
 const STATEMENTS: &str = "SELECT, CREATE PIPELINE, DROP PIPELINE, PAUSE PIPELINE, RESUME PIPELINE, EXPLAIN, \
-    INSERT, DELETE, CREATE TABLE, DROP TABLE, SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
+    INSERT, DELETE, CREATE TABLE, DROP TABLE, CREATE [MATERIALIZED] VIEW, DROP [MATERIALIZED] VIEW, \
+    SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
 
 impl Cursor<'_> {
     /// Parses all statements of the text.
@@ -39,9 +41,8 @@ impl Cursor<'_> {
         if self.eat("DROP PIPELINE") {
             let if_exists = self.eat("IF EXISTS");
             Ok(Statement::DropPipeline { name: self.dotted_name()?, if_exists })
-        } else if self.eat("DROP TABLE") {
-            let if_exists = self.eat("IF EXISTS");
-            Ok(Statement::DropTable { name: self.table_name()?, if_exists })
+        } else if let Some(statement) = self.view_statement()? {
+            Ok(statement)
         } else if self.eat("CREATE TABLE") {
             self.create_table(false)
         } else if self.eat("CREATE OR REPLACE TABLE") {
@@ -128,7 +129,7 @@ impl Cursor<'_> {
     /// Parses what follows `MATERIALIZED VIEW` in the statement that begins at `start`.
     fn materialized_view(&mut self, start: usize, or_replace: bool) -> Parsed<CreatePipeline> {
         let if_not_exists = self.eat("IF NOT EXISTS");
-        let table = self.table_name()?;
+        let table = TableName::from(self.table_name()?.in_public());
         let columns = self.list_after("(", Self::label)?;
         if !columns.is_empty() {
             self.expect(")")?;
@@ -140,7 +141,7 @@ impl Cursor<'_> {
         Ok(CreatePipeline {
             name: Name { text: table.text.clone(), span: table.span },
             or_replace,
-            rebuild: false,
+            rebuild: or_replace,
             options,
             target: Target::Topic(table),
             query,

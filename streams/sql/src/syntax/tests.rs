@@ -99,7 +99,7 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("SELECT a, from FROM t", "from", "\"from\""),
         ("DESCRIBE PIPELINE p", "DESCRIBE", "vltava pipeline describe"),
         ("ALTER TABLE t ADD x int", "ALTER", "CREATE OR REPLACE TABLE"),
-        ("SHOW CREATE TABLE t", "SHOW", "DESCRIBE name"),
+        ("ALTER VIEW v OWNER TO u", "ALTER", "RENAME TO"),
         ("SHOW CREATE PIPELINE p", "SHOW", "vltava pipeline describe"),
         ("DESCRIBE TABLE t", "DESCRIBE", "topic alone"),
         ("SELECT end FROM t", "end", "\"end\""),

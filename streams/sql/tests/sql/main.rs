@@ -38,6 +38,7 @@ mod support;
 mod syntax;
 mod tables;
 mod types;
+mod views;
 mod warnings;
 mod workers;
 mod writes;

@@ -11,6 +11,7 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Header;
 use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{MessageId, Schema, SchemaType};
+use vltava_sql::View;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{
     Answer, Describer, Interleaving, Limits, Mode, Run, RunError, Sampler, Step,
@@ -45,6 +46,7 @@ pub(crate) struct Cluster {
     pub(crate) sizes: BTreeMap<&'static str, Option<TopicSize>>,
     pub(crate) choices: Option<Choices>,
     pub(crate) compacted: Vec<String>,
+    pub(crate) views: BTreeMap<String, View>,
     pub(crate) is_stored: bool,
     pub(crate) has_first_dialect: bool,
     pub(crate) has_third_dialect: bool,
@@ -82,6 +84,14 @@ impl Catalog for Cluster {
 
     fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
         Ok(self.tables.iter().rfind(|it| it.name == name || it.topic == name).cloned())
+    }
+
+    fn view(&self, name: &str) -> Result<Option<View>, SqlError> {
+        Ok(self.views.get(name).cloned())
+    }
+
+    fn view_names(&self) -> Vec<String> {
+        self.views.keys().cloned().collect()
     }
 
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {

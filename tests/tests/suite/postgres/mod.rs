@@ -5,6 +5,7 @@ mod drivers;
 mod fresh;
 mod logins;
 mod sessions;
+mod views;
 
 use std::path::Path;
 use std::process::Command;
@@ -18,6 +19,7 @@ pub(super) fn add(suite: &mut Suite) {
     fresh::add(suite);
     logins::add(suite);
     sessions::add(suite);
+    views::add(suite);
 }
 
 pub(super) const PSQL: Need = Need::Program("psql", "postgresql");
