@@ -10,7 +10,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
-use vltava_sql::{Catalog, Declaration, Fallback, Plan, Sample, StatementOrigin, TopicInfo, parse};
+use vltava_sql::{Catalog, Choices, Declaration, Fallback, Plan, Sample, StatementOrigin, TopicInfo, parse};
 use vltava_streams::log_access::schemas::NoSchema;
 
 use super::Checked;
@@ -22,6 +22,7 @@ const START: Timestamp = Timestamp(1_704_067_200_000);
 pub(super) struct Record {
     pub(super) offset: i64,
     time: Timestamp,
+    /// An empty one is a null.
     pub(super) key: String,
     pub(super) value: Option<String>,
 }
@@ -49,12 +50,17 @@ pub(super) struct Log {
     /// The timestamp of the last record. Each record has a later one, unless it is late.
     newest: Timestamp,
     created_topics: u128,
+    pub(super) choices: Option<Choices>,
 }
 
 impl Catalog for Log {
     fn topic(&self, name: &str) -> Option<TopicInfo> {
         let topic = self.topics.get(name)?;
         Some(TopicInfo { partitions: topic.partitions.len() as i32, is_table: topic.is_marked })
+    }
+
+    fn choices(&self) -> Option<Choices> {
+        self.choices.clone()
     }
 
     fn topic_names(&self) -> Vec<String> {
@@ -88,6 +94,7 @@ impl Log {
             now: START,
             newest: START,
             created_topics: 0,
+            choices: None,
         };
         for statement in parse(declarations).unwrap() {
             let Statement::CreateTable(create) = statement else { panic!("{statement:?}") };
@@ -237,7 +244,8 @@ fn last_by_key<'a>(records: impl Iterator<Item = &'a Record>) -> impl Iterator<I
 fn batch(records: &[Record]) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, None);
     for Record { time, key, value, .. } in records {
-        builder.append(*time, Some(key.as_bytes()), value.as_ref().map(String::as_bytes), &[]);
+        let key = Some(key.as_bytes()).filter(|key| !key.is_empty());
+        builder.append(*time, key, value.as_ref().map(String::as_bytes), &[]);
     }
     let fields = BatchFields { base_offset: Offset(records[0].offset), ..BatchFields::default() };
     builder.build(&fields).unwrap()

@@ -3,6 +3,7 @@
 
 mod history;
 mod log;
+pub(crate) mod materialized;
 mod pipeline;
 pub(crate) mod port;
 pub(crate) mod random;

@@ -11,7 +11,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 
-const GRAMMAR: &str = include_str!("statements.grammar");
+pub(super) const GRAMMAR: &str = include_str!("statements.grammar");
 
 /// The text for Vltava.
 pub(super) fn ours(statement: &str) -> String {
