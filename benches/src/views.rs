@@ -70,7 +70,10 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
 }
 
 fn print_ratio(name: &str, [measured, divisor]: [f64; 2], most: f64) {
-    println!("| {name} | {measured:.2} | {divisor:.2} | {:.2} | at most {most:.2} |", measured / divisor);
+    println!(
+        "| {name} | {measured:.2} | {divisor:.2} | {:.2} | at most {most:.2} |",
+        measured / divisor
+    );
 }
 
 fn measure_views(options: &Options, binary: &Path) -> Tested {

@@ -106,6 +106,13 @@ pub struct Uses {
     /// What it has learned from the records of its inputs, by their topics. Since cluster version 6.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub samples: BTreeMap<String, Sampled>,
+    /// The partitions of its operators over tables, as they were chosen when it was created. Since cluster
+    /// version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub width: Option<i32>,
+    /// The inputs that its plan treats as small, because they were then. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub small_tables: BTreeSet<String>,
     /// The timestamps of its results may be arbitrarily old. So outputs are created without a retention time,
     /// which would delete them at once.
     pub has_old_timestamps: bool,

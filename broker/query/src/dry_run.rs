@@ -12,6 +12,7 @@ use vltava_sql::write::Record;
 use vltava_sql::{
     Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
     View,
+    TopicSize,
 };
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
@@ -239,6 +240,10 @@ impl Catalog for Topics {
 
     fn origin(&self) -> StatementOrigin {
         StatementOrigin { dialect: self.dialect, ..StatementOrigin::NEW }
+    }
+
+    fn size(&self, topic: &str) -> Option<TopicSize> {
+        self.cluster.size(topic)
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

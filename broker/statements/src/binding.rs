@@ -48,6 +48,8 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
         schemas: plan.schemas.clone(),
         tables: plan.tables().iter().map(|(name, it)| (name.clone(), it.to_string())).collect(),
         samples: plan.samples().clone().into_iter().map(sampled).collect(),
+        width: plan.choices().width,
+        small_tables: plan.choices().small_tables.clone(),
         has_old_timestamps,
         starts: BTreeMap::new(),
         derived: BTreeSet::new(),

@@ -14,15 +14,18 @@ use vltava_metadata::views::ViewCopy;
 use vltava_pipelines::indexes;
 use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
+use vltava_sql::ast::CreatePipeline;
 use vltava_sql::{
     Catalog, DatabaseTable, Declaration, FIRST_DIALECT, SECOND_DIALECT, Sample, SqlError,
     StatementOrigin, TopicInfo, View,
+    Choices, TopicSize,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
 
 use super::SqlAccess;
 use super::secrets;
+use super::sizes::{Sizes, choices_of};
 use super::views::view_of;
 
 /// What the newest records of some topics have.
@@ -50,6 +53,9 @@ pub struct SqlCatalog {
     /// Whether this is the catalog of a stored statement, whose schemas are fixed.
     is_stored: bool,
     dialect: u16,
+    sizes: Sizes,
+    /// Those of a stored statement, or of the one that a new statement continues.
+    choices: Option<Choices>,
 }
 
 /// The state of the lookup of a subject in the schema registry.
@@ -77,6 +83,8 @@ impl SqlAccess<'_> {
             version: None,
             is_stored: false,
             dialect: self.dialect(),
+            sizes: Sizes::default(),
+            choices: None,
         }
     }
 
@@ -212,6 +220,14 @@ impl Catalog for SqlCatalog {
         StatementOrigin { dialect: self.dialect, is_stored: self.is_stored, is_finalized }
     }
 
+    fn size(&self, topic: &str) -> Option<TopicSize> {
+        self.sizes.get(topic)
+    }
+
+    fn choices(&self) -> Option<Choices> {
+        self.choices.clone()
+    }
+
     fn keys(&self, secret: &str) -> Result<Keys, String> {
         secrets::encryption_keys(&self.access, secret)
     }
@@ -235,6 +251,15 @@ impl SqlCatalog {
     /// while it is bound.
     pub(super) fn for_new(self, samples: Samples, version: ClusterVersion) -> Self {
         Self { samples, version: Some(version), ..self }
+    }
+
+    /// Returns the catalog for a statement that may continue with the state of another. That state has the
+    /// plan which the sizes of the inputs gave at that time.
+    pub(super) fn continuing(self, create: &CreatePipeline) -> Self {
+        let image = self.access.unchecked_node().metadata.image();
+        let old = image.statements.get(&create.name.text);
+        let old = old.filter(|it| create.or_replace && !create.rebuild && it.uses.width.is_some());
+        Self { choices: old.map(|it| choices_of(&it.uses)), ..self }
     }
 
     /// Returns the catalog of a stored statement, with the schemas and partition counts stored for it.
@@ -267,15 +292,18 @@ impl SqlCatalog {
             version: (statement.dialect != FIRST_DIALECT).then_some(ClusterVersion::V6),
             is_stored: true,
             dialect: statement.dialect,
+            sizes: Sizes::default(),
+            choices: Some(choices_of(&statement.uses)),
         })
     }
 
     /// Fetches the pending schemas, which binding has treated as missing. Returns `true` if one of them
-    /// exists or its request has failed. In that case, the statement must be bound again.
+    /// exists or its request has failed. In that case, the statement must be bound again. The same holds
+    /// after it has fetched the size of an input.
     pub async fn fetch_schemas(&self) -> bool {
         let lookups = self.schemas.lock().clone();
         let pending = lookups.into_iter().filter(|(_, it)| matches!(it, SchemaLookup::Pending));
-        let mut must_bind_again = false;
+        let mut must_bind_again = self.sizes.fetch(&self.access).await;
         let mut outage = None;
         for (subject, _) in pending {
             let found = match outage.clone() {
@@ -315,9 +343,10 @@ impl SqlCatalog {
         Some(Declaration::name_in(text).unwrap_or(topic).to_owned())
     }
 
-    /// Clears the cached schemas, so that the next statement uses the latest versions.
+    /// Clears the cached schemas and sizes, so that the next statement uses the latest versions.
     pub fn forget_schemas(&self) {
         self.schemas.lock().clear();
+        self.sizes.clear();
     }
 
     pub(super) fn node_id(&self) -> NodeId {

@@ -152,7 +152,7 @@ impl SqlAccess<'_> {
             Some(_) => {}
             None => self.check_unused(&image, name).await?,
         }
-        let mut notes = creation_notes(&outputs);
+        let mut notes = [creation_notes(&outputs), plan.notes()].concat();
         let author = self.0.clone();
         let bound = plan.clone();
         notes.extend(blocking(move || exposure_warnings(&author, &bound)).await?);
@@ -309,6 +309,7 @@ impl SqlAccess<'_> {
         catalog: SqlCatalog,
         create: &CreatePipeline,
     ) -> Result<Plan, StatementError> {
+        let catalog = catalog.continuing(create);
         loop {
             let shared = catalog.clone();
             let tree = create.clone();

@@ -49,6 +49,7 @@ mod relations;
 mod requests;
 mod runner;
 mod secrets;
+mod sizes;
 pub mod stream_port;
 mod tables;
 mod views;

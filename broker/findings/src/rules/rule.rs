@@ -197,7 +197,8 @@ rules! {
     PipelineWaits [Warning, Info]:
         "Tasks of a pipeline have been unable to continue for 45 seconds. After 10 seconds, or if \
          an open transaction or a worker explains the wait, the finding is a remark. It is also reported \
-         if the windows of a SQL pipeline wait for the first record of a partition.",
+         if the windows of a SQL pipeline wait for the first record of a partition, and as a remark if \
+         it needs a higher value of the option `partitions`.",
     PipelineHangs [Warning]:
         "The code of a pipeline has been processing the same records for more than 10 seconds.",
     PipelineOffsetsBlocked [Critical]:

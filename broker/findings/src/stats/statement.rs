@@ -12,6 +12,9 @@ use vltava_protocol::format::Since;
 pub struct StatementStats {
     /// The rows that its table lacks at present because they fail.
     pub failing_rows: u64,
+    /// Its width, if a task that computes its tables is so far behind that the readers must wait for it.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub saturated_width: Since<7, i32>,
     /// Its joins, by the names of their nodes.
     pub joins: BTreeMap<String, JoinStats>,
     /// A topic and its partition that has had no record with an event time, and for which time waits.
@@ -44,6 +47,9 @@ impl StatementStats {
     /// Adds the part of another node.
     pub(crate) fn add(&mut self, part: &Self) {
         self.failing_rows = self.failing_rows.saturating_add(part.failing_rows);
+        if self.saturated_width.is_absent() {
+            self.saturated_width = part.saturated_width;
+        }
         for (node, join) in &part.joins {
             let known = self.joins.entry(node.clone()).or_default();
             known.site.clone_from(&join.site);

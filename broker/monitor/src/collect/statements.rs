@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use vltava_access::Node;
 use vltava_findings::stats::{JoinStats, StatementStats};
 use vltava_metadata::statements::{Phase, Statement, base_name};
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::format::Since;
 use vltava_sql::run::SECONDS_AS_MILLIS;
+use vltava_streams::weighted::{RETAINED_BYTES_MAX, is_weighted};
 use vltava_streams::{JoinCounts, NodeStatus, OperatorKind, PipelineReport, PipelineStatus};
 
 /// `None` for a pipeline in Rust.
@@ -38,6 +40,7 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
     Some(StatementStats {
         frozen_input: frozen
             .map_or_else(Since::default, |it| Since::new(image.version, it.clone())),
+        saturated_width: Since::default(),
         failing_rows: failing.fold(0, u64::saturating_add),
         joins: status.nodes.iter().filter_map(join).collect(),
         empty_partition: empty.map(|task| (task.topic.clone(), task.partition)),
@@ -75,6 +78,21 @@ pub(super) fn warn_of_halted_writers(reports: &mut [PipelineReport], image: &Met
             statement.warnings.splice(..0, warnings.remove(&status.name));
         }
     }
+}
+
+/// The width of a statement, if a running task on this node has a nearly full shuffle to read. The processed
+/// records of a shuffle are deleted long before that.
+pub(super) fn saturated_width(node: &Node, status: &PipelineStatus) -> Since<7, i32> {
+    let image = node.metadata.image();
+    let running = status.tasks.iter().filter(|task| {
+        !task.standby && task.stopped.is_none() && task.waits.is_none() && task.lag > 0
+    });
+    let shuffles = running.filter(|task| status.state == "running" && is_weighted(&task.topic));
+    let is_saturated = shuffles
+        .filter_map(|task| node.partitions.reader(&task.topic, task.partition.into()))
+        .any(|partition| partition.view().retained_bytes() > RETAINED_BYTES_MAX / 4 * 3);
+    let width = image.statements.get(&status.name).and_then(|it| it.uses.width);
+    width.filter(|_| is_saturated).map_or_else(Since::default, |it| Since::new(image.version, it))
 }
 
 /// Whether a statement of dialect 1 computes a table from tables, which it can read only with `TABLE(…)`.

@@ -83,8 +83,7 @@ impl Running {
     }
 }
 
-/// An output of a statement, as it is created if it does not exist: with as many partitions as the largest
-/// input has, and compacted if it is a table.
+/// An output of a statement, as it is created if it does not exist. It is compacted if it is a table.
 pub(crate) fn output_topic(uses: &Uses, name: &str) -> NewTopic {
     let configs: &[_] = if uses.table.as_deref() == Some(name) {
         &[("cleanup.policy", "compact"), (ROWS, ROWS_TABLE), ("segment.bytes", TABLE_SEGMENT_BYTES)]
@@ -102,6 +101,8 @@ pub(crate) fn output_topic(uses: &Uses, name: &str) -> NewTopic {
     topic
 }
 
+/// The partitions of a new output: the width of a materialized view, or else those of the largest input.
 fn widest(uses: &Uses) -> i32 {
-    uses.reads.values().copied().max().unwrap_or(1)
+    let width = uses.width.filter(|_| uses.is_view);
+    width.or(uses.reads.values().copied().max()).unwrap_or(1)
 }

@@ -13,7 +13,8 @@ const FIVE_TABLES: &str = "SELECT d.id, sum(f.n) AS n FROM TABLE(facts) f JOIN l
     JOIN links b ON a.next = b.id JOIN links c ON b.next = c.id JOIN links d ON c.next = d.id GROUP BY d.id";
 
 pub(super) fn plan_keeps_the_choices_of_its_creation() -> Tested {
-    let mut broker = Broker::start(BrokerOptions::new(BINARY).set("sql.dialect", "3").stable_port()?)?;
+    let mut broker =
+        Broker::start(BrokerOptions::new(BINARY).set("sql.dialect", "3").stable_port()?)?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     for topic in ["facts", "links"] {
         let created = client.call(7, &requests::create_topic_request(topic, 4, &[]))?;
@@ -25,7 +26,9 @@ pub(super) fn plan_keeps_the_choices_of_its_creation() -> Tested {
     produce_lines(&broker, "links", r#"1|{"id":1,"next":1}"#)?;
     produce_lines(&broker, "facts", r#"a|{"link":1,"n":2}"#)?;
     sql.run(&format!("CREATE MATERIALIZED VIEW narrow AS {FIVE_TABLES}"))?;
-    let pipeline = |options: &str| format!("CREATE OR REPLACE PIPELINE p {options} AS INSERT INTO p {FIVE_TABLES}");
+    let pipeline = |options: &str| {
+        format!("CREATE OR REPLACE PIPELINE p {options} AS INSERT INTO p {FIVE_TABLES}")
+    };
     sql.run(&pipeline(""))?;
     await_sum(&broker, "narrow", 2)?;
     // Each reader has a changelog. Each table has a shuffle, and one task runs all that follows.

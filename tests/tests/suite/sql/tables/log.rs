@@ -10,7 +10,9 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
-use vltava_sql::{Catalog, Choices, Declaration, Fallback, Plan, Sample, StatementOrigin, TopicInfo, parse};
+use vltava_sql::{
+    Catalog, Choices, Declaration, Fallback, Plan, Sample, StatementOrigin, TopicInfo, parse,
+};
 use vltava_streams::log_access::schemas::NoSchema;
 
 use super::Checked;

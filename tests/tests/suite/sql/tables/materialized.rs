@@ -26,7 +26,12 @@ const ROUND_RECORDS_MAX: usize = 8;
 const CAN_FAIL: &str = "/* can fail */";
 
 /// Binds a query as the view `results`.
-pub(super) fn plan(query: &str, log: &Log, width: i32, has_small_tables: bool) -> Result<Plan, String> {
+pub(super) fn plan(
+    query: &str,
+    log: &Log,
+    width: i32,
+    has_small_tables: bool,
+) -> Result<Plan, String> {
     let mut log = log.clone();
     let small_tables = log.topics.keys().filter(|_| has_small_tables).cloned().collect();
     (log.dialect, log.choices) = (DIALECT, Some(Choices { width: Some(width), small_tables }));
@@ -80,7 +85,8 @@ fn run(
     for topic in TOPICS.into_iter().chain([KEYLESS]) {
         log.create(topic, random.random_range(1..4)).is_marked = topic == "marked";
     }
-    let streams: Vec<_> = [STREAM, KEYLESS].into_iter().filter(|it| statement.contains(it)).collect();
+    let streams: Vec<_> =
+        [STREAM, KEYLESS].into_iter().filter(|it| statement.contains(it)).collect();
     let is_read = |it: &&str| statement.contains(it) || *it == STREAM && !streams.is_empty();
     let topics: Vec<_> = TOPICS.into_iter().filter(is_read).collect();
     let width = *[1, 3].choose(&mut random).unwrap();

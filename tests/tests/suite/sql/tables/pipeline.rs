@@ -37,11 +37,7 @@ impl Pipeline {
     }
 
     /// Most of these have pages of two rows.
-    pub(super) fn with_small_steps(
-        query: &str,
-        log: &Log,
-        random: ChaCha8Rng,
-    ) -> Checked<Self> {
+    pub(super) fn with_small_steps(query: &str, log: &Log, random: ChaCha8Rng) -> Checked<Self> {
         Self::of_plan(plan(query, log)?, log, random)
     }
 

@@ -106,13 +106,17 @@ fn check_query(query: &str, logs: &[Log], results: &[Vec<String>]) -> Checked {
     }
     let pipeline = Pipeline::new(query, &logs[0])?;
     let view = Pipeline::start(materialized::plan(query, &logs[0], 1, true)?, &logs[0], 1)?;
+    let mut last = last.clone();
+    last.dialect = vltava_sql::DIALECT;
     let queried = last.query(query)?;
-    follow(pipeline, logs, results, &queried)?;
-    follow(view, logs, results, &queried).map_err(|error| format!("as a view, {error}").into())
+    // A pipeline of dialect 2 shows the keys of its groups without trailing zeros.
+    compare_with_postgres(&follow(pipeline, logs, results)?, &queried)?;
+    let rows = follow(view, logs, results).map_err(|error| format!("as a view, {error}"))?;
+    Ok(compare("the query", &rows, &queried)?)
 }
 
-/// Runs a statement through all rounds, and then deletes all rows.
-fn follow(mut pipeline: Pipeline, logs: &[Log], results: &[Vec<String>], queried: &[String]) -> Checked {
+/// Runs a statement through all rounds, and then deletes all rows. Returns those of the last round.
+fn follow(mut pipeline: Pipeline, logs: &[Log], results: &[Vec<String>]) -> Checked<Vec<String>> {
     let mut rows = Vec::new();
     for (log, expected) in logs.iter().zip(results) {
         pipeline.take_steps(log, 4)?;
@@ -121,6 +125,6 @@ fn follow(mut pipeline: Pipeline, logs: &[Log], results: &[Vec<String>], queried
         pipeline.check_that_no_row_fails()?;
         compare_with_postgres(&rows, expected)?;
     }
-    compare("the query", &rows, queried)?;
-    pipeline.check_that_no_row_remains(&mut logs.last().unwrap().clone())
+    pipeline.check_that_no_row_remains(&mut logs.last().unwrap().clone())?;
+    Ok(rows)
 }
