@@ -22,8 +22,8 @@ use crate::sql::print_head;
 use crate::vltava::{find_or_build, scratch};
 
 pub(crate) const PARTITIONS: i32 = 4;
-pub(crate) const TABLES: &str = "CREATE TABLE customers (customer text PRIMARY KEY, region text, balance bigint); \
-                      CREATE TABLE regions (region text PRIMARY KEY, zone text)";
+pub(crate) const TABLES: &str = "CREATE TABLE customers (customer text PRIMARY KEY, region text, \
+    balance bigint); CREATE TABLE regions (region text PRIMARY KEY, zone text)";
 pub(crate) const FILTER: &str = "SELECT id, customer, amount FROM orders WHERE amount >= 99990";
 pub(crate) const FEW_KEYS: &str =
     "SELECT region, count(*), sum(amount) FROM orders GROUP BY region";

@@ -76,7 +76,7 @@ fn load(postgres: &mut Postgres<'_>) {
     }
 }
 
-/// Compares each pipeline and each materialized view with PostgreSQL after each round, and at the end with its query.
+/// Compares each pipeline and each view with PostgreSQL after each round, and at the end with its query.
 pub(crate) fn check(postgres: &mut Postgres<'_>) {
     let numbers = numbers("all");
     let mut log = Log::new(TABLES, 3);
