@@ -11,8 +11,7 @@ use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
 use vltava_sql::{
     Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
-    View,
-    TopicSize,
+    TopicSize, View,
 };
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;

@@ -16,9 +16,8 @@ use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::ast::CreatePipeline;
 use vltava_sql::{
-    Catalog, DatabaseTable, Declaration, FIRST_DIALECT, SECOND_DIALECT, Sample, SqlError,
-    StatementOrigin, TopicInfo, View,
-    Choices, TopicSize,
+    Catalog, Choices, DatabaseTable, Declaration, FIRST_DIALECT, SECOND_DIALECT, Sample, SqlError,
+    StatementOrigin, TopicInfo, TopicSize, View,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
