@@ -38,6 +38,7 @@ use super::outputs::{creation_notes, exposure_warnings};
 use super::preview::{Effect, Preview};
 use super::rejections::{StatementError, finish, rejected};
 use super::requests::{ask, ask_coordinator};
+use super::results::{declare_stored, declared};
 use super::views::{check_not_view, view_result};
 use super::{WAIT, system};
 use crate::stream_port::statement::output_topic;
@@ -178,6 +179,7 @@ impl SqlAccess<'_> {
             .into_iter()
             .chain(self.worker_notes(&new.uses))
             .chain(self.other_writer(&image, &new));
+        let notes = notes.chain(declare_stored(node, &fence, &new.uses, &plan).await);
         let notes = notes.chain(self.ignored_schemas(&plan).await);
         let notes = notes.chain(self.await_start(&fence).await).collect();
         Ok(Created::Done { notes, replaces: old.is_some(), fence })
@@ -592,7 +594,7 @@ fn missing_outputs(
         )));
     }
     let topic = |name: &String| {
-        let topic = output_topic(uses, name);
+        let topic = declared(output_topic(uses, name), plan);
         // Rejected records are few.
         if *name == plan.writes.errors { NewTopic { partitions: 1, ..topic } } else { topic }
     };

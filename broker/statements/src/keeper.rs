@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 1  the old statement stops; every node confirms that it writes nothing more to the table
-//! 2  the table gets its differences from the internal topic, as of that topic's present end
+//! 2  the table gets its differences from the internal topic, as of that topic's end, and its declaration
 //! 3  the old state is deleted, and that end is committed as the pipeline's offset
 //! 4  the pipeline gets the text and the changelogs of the rebuild, and copies the rest of the internal topic
 //! ```
@@ -36,6 +36,7 @@ use vltava_streams::log_access::{Position, TopicIdPartition};
 
 use super::differences::TableUpdate;
 use super::requests::{ask, ask_coordinator};
+use super::results::{OldRows, declaration_of, redeclare};
 use super::system;
 use crate::stream_port::offsets;
 
@@ -217,8 +218,11 @@ async fn switch(node: &Arc<Node>, fence: &Fence) -> Result<(), String> {
         rebuild_of(&image.statements, &fence.name).ok_or_else(|| failed(&"it is gone"))?;
     let (rows, table) = topics_of(&image, rebuild).map_err(|error| failed(&error))?;
 
+    let declaration = declaration_of(node, rebuild).await.map_err(|error| failed(&error))?;
     let update = TableUpdate { access: system(node), fence, rebuild, rows, table };
     let ends = update.run().await.map_err(|error| failed(&error))?;
+    let declared = redeclare(node, fence, (&rebuild.uses, declaration.as_ref()), OldRows::Replaced);
+    declared.await.map_err(|error| failed(&error))?;
 
     delete_group(node, fence).await?;
     let cleared = node.controller.clear_statement(&|image| delete_state(image, fence)).await;

@@ -47,6 +47,7 @@ mod preview;
 mod rejections;
 mod relations;
 mod requests;
+mod results;
 mod runner;
 mod secrets;
 mod sizes;

@@ -4,6 +4,7 @@ mod dialects;
 mod drivers;
 mod fresh;
 mod logins;
+mod results;
 mod sessions;
 mod views;
 
@@ -18,6 +19,7 @@ pub(super) fn add(suite: &mut Suite) {
     drivers::add(suite);
     fresh::add(suite);
     logins::add(suite);
+    results::add(suite);
     sessions::add(suite);
     views::add(suite);
 }
