@@ -643,8 +643,8 @@ fn needs_connection() -> Stop {
     Stop::failed(
         "only the PostgreSQL port has transactions, settings and cursors",
         "remove statements such as BEGIN and SET: here, each statement takes effect by itself, a pipeline \
-         has its options after WITH, and SHOW lists TOPICS or PIPELINES; only vltava.max_staleness and \
-         vltava.on_error can be set, for the statements that follow in the same text",
+         has its options after WITH, and SHOW lists TOPICS or PIPELINES; only vltava.dialect, \
+         vltava.max_staleness and vltava.on_error can be set, for the statements that follow in the same text",
     )
 }
 

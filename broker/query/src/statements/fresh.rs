@@ -14,6 +14,7 @@ use crate::session::Stop;
 
 const MAX_STALENESS: &str = "vltava.max_staleness";
 const ON_ERROR: &str = "vltava.on_error";
+const DIALECT: &str = "vltava.dialect";
 
 impl Runner<'_> {
     /// Waits until the topics of a plan are fresh enough. The caller must not have a query permit yet.
@@ -90,6 +91,11 @@ impl Runner<'_> {
                 (MAX_STALENESS, Some(value)) => {
                     self.tolerance.max_staleness = parse_staleness(value)?;
                 }
+                (DIALECT, None | Some("cluster")) => self.session.dialect = None,
+                (DIALECT, Some(value @ ("2" | "3"))) => self.session.dialect = value.parse().ok(),
+                (DIALECT, Some(value)) => {
+                    return Err(invalid(name, value, "write 2, 3 or 'cluster'").into());
+                }
                 (_, None | Some("fail")) => self.tolerance.skips_errors = false,
                 (_, Some("skip")) => self.tolerance.skips_errors = true,
                 (_, Some(value)) => {
@@ -104,7 +110,10 @@ impl Runner<'_> {
 /// The assignments of a `SET` that a request without a connection may have.
 pub(super) fn settings_of_request(statement: &Statement) -> Option<&[Assignment]> {
     let Statement::Session(SessionStatement::Set { values, .. }) = statement else { return None };
-    values.iter().all(|it| [MAX_STALENESS, ON_ERROR].contains(&it.name.as_str())).then_some(values)
+    values
+        .iter()
+        .all(|it| [MAX_STALENESS, ON_ERROR, DIALECT].contains(&it.name.as_str()))
+        .then_some(values)
 }
 
 /// Parses a value of `vltava.max_staleness` in lower case. `None` stands for `any`.

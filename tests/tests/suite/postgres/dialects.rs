@@ -53,6 +53,7 @@ fn sessions_and_pipelines_change_their_dialect_only_when_asked() -> Tested {
     assert_eq!(value(&mut port, HALF)?.as_deref(), Some("3.5"));
     port.batch_execute("RESET ALL")?;
     sql.run("SELECT N FROM t")?;
+    sql.reject("SET vltava.dialect = 2; SELECT N FROM t", "names keep their case")?;
 
     port.batch_execute("CREATE TABLE u (id uuid PRIMARY KEY, tags text[])")?;
     let types = "SELECT string_agg(data_type || ' ' || udt_name, ', ' ORDER BY ordinal_position) \
