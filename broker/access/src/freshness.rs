@@ -209,13 +209,11 @@ impl Access {
         }
         topics.sort_unstable();
         topics.dedup();
-        topics.retain(|topic| self.readable_entry(topic).is_some());
+        topics.retain(|topic| {
+            metadata.may(Operation::Read, Resource::Topic(topic.as_str().into()))
+                && metadata.visible_topic(topic).is_some()
+        });
         topics
-    }
-
-    /// Whether a topic that the caller may read is a materialized view.
-    pub fn is_materialized_view(&self, topic: &str) -> bool {
-        self.readable_entry(topic).is_some_and(|entry| entry.graph.is_view)
     }
 
     /// Notes the offsets after the records that the caller has committed.

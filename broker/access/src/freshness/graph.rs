@@ -1,6 +1,6 @@
 //! Finds the statements whose results reach a topic, from the metadata alone.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, HashSet};
 
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::statements::{Fence, Phase, Statement, base_name};
@@ -62,75 +62,92 @@ impl Graph {
             }
             search.routers.extend(statement.uses.prefix.as_ref().map(|_| (name, statement)));
         }
-        let owner = image.statements.get(topic.name.as_str());
-        search.graph.is_view =
-            owner.is_some_and(|it| it.uses.is_view && it.phase != Phase::Dropping);
+        search.graph.is_view = image.materialized_view(&topic.name).is_some();
         search.add_topic(topic);
+        search.add_statements(search.writers_of(&topic.name));
         search.finish()
     }
 
     /// The graph of one statement, as if no other wrote its inputs.
     pub(super) fn of_statement(image: &MetadataImage, name: &str, statement: &Statement) -> Self {
         let mut search = Search::new(image);
-        search.add_statement(name, statement);
+        search.add_statements(vec![(name, statement)]);
         search.finish()
     }
 }
 
-/// A depth-first search. The controller rejects cycles, so the number of statements bounds its depth.
+/// A statement with its name.
+type Named<'i> = (&'i str, &'i Statement);
+
+/// A depth-first search. It does not recurse, because a chain can have thousands of statements.
 struct Search<'i> {
     image: &'i MetadataImage,
     /// The statements by the topics that they name, and those that choose a topic for each record.
-    writers: HashMap<&'i str, Vec<(&'i str, &'i Statement)>>,
-    routers: Vec<(&'i str, &'i Statement)>,
-    /// The index of each statement that was visited, and the writers of each topic.
-    indexes: BTreeMap<&'i str, usize>,
-    written_by: BTreeMap<TopicId, Vec<usize>>,
+    writers: HashMap<&'i str, Vec<Named<'i>>>,
+    routers: Vec<Named<'i>>,
+    /// Each statement that was visited, with its index once it is in the graph.
+    indexes: HashMap<&'i str, Option<usize>>,
+    topics: HashSet<TopicId>,
     graph: Graph,
 }
 
 impl<'i> Search<'i> {
     fn new(image: &'i MetadataImage) -> Self {
         let graph = Graph { can_wait: image.version >= ClusterVersion::V7, ..Graph::default() };
-        let (writers, routers, indexes, written_by) = Default::default();
-        Self { image, writers, routers, indexes, written_by, graph }
+        let (writers, routers, indexes, topics) = Default::default();
+        Self { image, writers, routers, indexes, topics, graph }
     }
 
-    /// Returns the statements that write it.
-    fn add_topic(&mut self, topic: &TopicImage) -> Vec<usize> {
-        if let Some(known) = self.written_by.get(&topic.id) {
-            return known.clone();
-        }
-        self.written_by.insert(topic.id, Vec::new());
-        self.graph.topics.push((topic.id, topic.partitions.len() as i32));
-        let mut writers = self.writers.get(topic.name.as_str()).cloned().unwrap_or_default();
-        writers.extend(self.routers.iter().filter(|(_, it)| it.uses.writes_to(&topic.name)));
-        let writers: Vec<_> =
-            writers.iter().map(|(name, it)| self.add_statement(name, it)).collect();
-        self.written_by.insert(topic.id, writers.clone());
+    fn writers_of(&self, topic: &str) -> Vec<Named<'i>> {
+        let mut writers = self.writers.get(topic).cloned().unwrap_or_default();
+        writers.extend(self.routers.iter().filter(|(_, it)| it.uses.writes_to(topic)));
         writers
     }
 
-    /// Returns its index.
-    fn add_statement(&mut self, name: &'i str, statement: &'i Statement) -> usize {
-        if let Some(known) = self.indexes.get(name) {
-            return *known;
+    fn add_topic(&mut self, topic: &TopicImage) {
+        if self.topics.insert(topic.id) {
+            self.graph.topics.push((topic.id, topic.partitions.len() as i32));
         }
-        let mut writers = Vec::new();
-        let mut deleted = None;
-        for input in statement.uses.reads.keys() {
-            match self.image.topic(input) {
-                Some(topic) => writers.extend(self.add_topic(topic)),
-                None => deleted = Some(Cause::DeletedInput(input.clone())),
+    }
+
+    /// Adds these statements, each after all that are before it. The controller rejects cycles.
+    fn add_statements(&mut self, mut stack: Vec<Named<'i>>) {
+        while let Some((name, statement)) = stack.pop() {
+            let inputs = statement.uses.reads.keys();
+            let writers: Vec<_> = inputs.flat_map(|input| self.writers_of(input)).collect();
+            match self.indexes.get(name) {
+                None => {
+                    self.indexes.insert(name, None);
+                    stack.push((name, statement));
+                    stack.extend(writers.iter().filter(|it| !self.indexes.contains_key(it.0)));
+                }
+                Some(None) => {
+                    let index = self.graph.statements.len();
+                    let writers =
+                        writers.iter().filter_map(|it| *self.indexes.get(it.0)?).collect();
+                    self.graph.statements.push(Member { fence: statement.fence(name), writers });
+                    self.indexes.insert(name, Some(index));
+                    self.add_inputs(index, statement);
+                }
+                Some(Some(_)) => {}
             }
         }
-        let index = self.graph.statements.len();
-        self.graph.statements.push(Member { fence: statement.fence(name), writers });
-        self.indexes.insert(name, index);
-        if self.graph.halt.is_none() {
-            self.graph.halt = deleted.map(|cause| Halt { statement: index, cause });
+    }
+
+    fn add_inputs(&mut self, index: usize, statement: &Statement) {
+        let (image, uses) = (self.image, &statement.uses);
+        for input in uses.reads.keys() {
+            // A view that still has the records of an earlier topic with this name differs from its query.
+            let kept = uses.starts.get(input).filter(|it| uses.is_view && !it.follows_deletion);
+            if let Some(topic) =
+                image.topic(input).filter(|it| kept.is_none_or(|start| start.id == it.id))
+            {
+                self.add_topic(topic);
+            } else {
+                let cause = Cause::DeletedInput(input.clone());
+                self.graph.halt.get_or_insert(Halt { statement: index, cause });
+            }
         }
-        index
     }
 
     fn finish(self) -> Graph {

@@ -45,7 +45,7 @@ impl Report<'_> {
         let name = self.name(halt.statement);
         let help = match halt.cause {
             _ if self.visible(halt.statement).is_none() => "ask its owner".to_owned(),
-            Cause::Paused => format!("run RESUME PIPELINE {name}"),
+            Cause::Paused => format!("run RESUME PIPELINE \"{name}\""),
             Cause::Restoring => "see `vltava restore status`".to_owned(),
             Cause::DeletedInput(_) | Cause::Stopped(_) => {
                 format!("see `vltava pipeline describe {name}`")

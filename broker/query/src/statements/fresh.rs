@@ -43,7 +43,7 @@ impl Runner<'_> {
     pub(super) fn refresh(&mut self, name: &TableName) -> Result<(), Stop> {
         let view = self.table_name(name)?.text;
         if self.topics_behind(name)? != [view.as_str()]
-            || !self.session.access().is_materialized_view(&view)
+            || self.session.access().metadata().view_owning(&view) != Some(view.as_str())
         {
             let message = format!("{} is not a materialized view", excerpt(&view));
             let error = SqlError::new(name.span, message, "FLUSH waits for any table or view");

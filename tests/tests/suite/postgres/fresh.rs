@@ -207,8 +207,7 @@ fn flush_and_own_writes_wait_for_an_open_transaction(broker: &Broker) -> Tested 
     let (mut writer, mut other) = (Owner::new(broker)?, Owner::new(broker)?);
     writer.execute(
         "CREATE TABLE blocked (id int PRIMARY KEY);
-         CREATE MATERIALIZED VIEW counted AS SELECT count(*) AS n FROM blocked;
-         FLUSH counted",
+         CREATE MATERIALIZED VIEW counted AS SELECT count(*) AS n FROM blocked",
     )?;
     let producer = hold_row(broker, "blocked", 0)?;
     writer.execute("INSERT INTO blocked VALUES (1)")?;
@@ -275,8 +274,7 @@ fn chain_of_views_has_each_write_at_once() -> Tested {
         "CREATE TABLE items (id int PRIMARY KEY, k int, n int);
          CREATE MATERIALIZED VIEW kept AS SELECT id, k, n FROM items WHERE n > 0;
          CREATE MATERIALIZED VIEW sums AS SELECT k, sum(n) AS total FROM kept GROUP BY k;
-         CREATE MATERIALIZED VIEW top AS SELECT k, max(total) AS total FROM sums GROUP BY k;
-         FLUSH top; CREATE INDEX ON top",
+         CREATE MATERIALIZED VIEW top AS SELECT k, max(total) AS total FROM sums GROUP BY k",
     )?;
     nodes.iter_mut().try_for_each(|node| node.execute("FLUSH top"))?;
     let mut random = ChaCha8Rng::seed_from_u64(1);
