@@ -42,6 +42,7 @@ mod executor;
 mod inputs;
 pub(crate) mod jobs;
 pub(crate) mod jumps;
+mod mailbox;
 #[cfg(test)]
 mod manual;
 mod output_topics;

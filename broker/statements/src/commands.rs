@@ -102,10 +102,10 @@ impl SqlAccess<'_> {
         let image = node.controller.newest_image().await.map_err(|it| rejected(it, name.span))?;
         let selected =
             self.dialect_for(create, image.statements.get(&name.text).map(|it| it.dialect));
-        let plan = self.bind_new(create, samples, selected, image.version).await?;
-        if !self.check_kind(&image, create)? {
+        let bound = self.bind_new(create, samples, selected, image.version).await;
+        let Some(plan) = self.with_free_name(&image, create, bound)? else {
             return Ok(Created::Exists);
-        }
+        };
         let dialect = if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { selected };
         let old = image.statements.get(&name.text).filter(|_| create.or_replace);
         let kept = self.in_old_dialect(create, old.filter(|it| it.dialect < dialect), &plan).await;

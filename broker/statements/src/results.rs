@@ -1,4 +1,5 @@
-//! Keeps the declaration of a pipeline's table equal to its result, unless a user has written that declaration.
+//! Keeps the declaration of a pipeline's table equal to its result, unless a user has written that
+//! declaration.
 //!
 //! A missing table is created with it. That of a materialized view changes together with its statement.
 
@@ -39,8 +40,8 @@ pub(super) async fn declaration_of(
     spawn_blocking(bind).await.map_err(|_| "an internal task has failed".to_owned())?
 }
 
-/// Declares the existing table of a pipeline that was just stored. Returns a note if that fails. A rebuild does it when
-/// it switches.
+/// Declares the existing table of a pipeline that was just stored. Returns a note if that fails. A rebuild
+/// does it when it switches.
 pub(super) async fn declare_stored(
     node: &Node,
     fence: &Fence,

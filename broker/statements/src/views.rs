@@ -182,9 +182,27 @@ impl SqlAccess<'_> {
             .is_some_and(|it| it.namespace == rebuild.name)
     }
 
+    /// Returns the plan, or `None` if `IF NOT EXISTS` has found a relation. As in PostgreSQL, an error in the
+    /// query comes before one in the name, but a view that reads its own name only has a name that is taken.
+    pub(super) fn with_free_name(
+        self,
+        image: &MetadataImage,
+        create: &CreatePipeline,
+        bound: Result<Plan, StatementError>,
+    ) -> Result<Option<Plan>, StatementError> {
+        let reads_itself = match &bound {
+            Err(StatementError::Invalid(error)) => error.state == SqlState::DuplicateTable,
+            _ => false,
+        };
+        if (bound.is_ok() || reads_itself) && !self.check_kind(image, create)? {
+            return Ok(None);
+        }
+        bound.map(Some)
+    }
+
     /// Rejects a statement whose name is that of another kind of object. Returns `false` if `IF NOT EXISTS`
     /// has found a relation.
-    pub(super) fn check_kind(
+    fn check_kind(
         self,
         image: &MetadataImage,
         create: &CreatePipeline,

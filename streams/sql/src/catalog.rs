@@ -1,15 +1,15 @@
 //! What a statement can name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use vltava_protocol::ids::TopicId;
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
 
 use crate::column::Shape;
 use crate::declaration::Declaration;
 use crate::error::SqlError;
-use crate::view::View;
 
 /// The dialect that release 1.0 runs. Statements get it until the cluster has version 6.
 pub const FIRST_DIALECT: u16 = 1;
@@ -141,6 +141,21 @@ pub struct StatementOrigin {
 impl StatementOrigin {
     /// A new statement in a finalized cluster, with the default of the setting `sql.dialect`.
     pub const NEW: Self = Self { dialect: SECOND_DIALECT, is_stored: false, is_finalized: true };
+}
+
+/// The definition of a plain view.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct View {
+    /// It stays the same when the view is renamed or replaced. It is zero until the view is stored.
+    pub id: TopicId,
+    /// The query after `AS`, as it was written.
+    pub text: String,
+    /// The list of names before `AS`.
+    pub aliases: Vec<String>,
+    /// The names and the types of its columns when it was defined.
+    pub columns: Vec<(String, String)>,
+    /// For each name in its text, the current name of the view or the topic that it meant at that time.
+    pub inputs: BTreeMap<String, String>,
 }
 
 /// The names in the records of a topic that has no schema.

@@ -11,7 +11,7 @@ use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{BuildError, OnError, Site, Start, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Name, Query, Target};
-use crate::catalog::{Catalog, Choices, Sample};
+use crate::catalog::{Catalog, Choices, Sample, View};
 use crate::column::{Argument, ColumnType, Shape};
 use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
@@ -26,7 +26,6 @@ use crate::plan::tree::weighted::Weighted;
 use crate::plan::tree::{NamedFields, Node, Op, Reading, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query, quoted};
 use crate::value::{Cutoff, Failure, Value, with_arena};
-use crate::view::View;
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
 pub const QUERY_RESULT: &str = "__query.result";
@@ -486,8 +485,8 @@ impl Plan {
         self.calls.iter().map(|name| &name.text).chain(&self.writes.worker)
     }
 
-    /// The declaration with the types and the key of its table. Only a statement of dialect 3 has one, and only
-    /// if it writes a table to a topic.
+    /// The declaration with the types and the key of its table. Only a statement of dialect 3 has one, and
+    /// only if it writes a table to a topic.
     pub fn declaration(&self) -> Option<&Declaration> {
         self.tree.uses.result.as_ref()
     }

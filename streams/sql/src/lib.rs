@@ -26,6 +26,7 @@
 //! plan                   resolves names, and checks what a statement means
 //! lower                  turns a plan into operators
 //! compile                both together: what a statement reads, writes and keeps
+//! view                   checks the definition of a plain view
 //! run                    runs a plan in memory, over records that the caller reads
 //! write                  the records of INSERT and DELETE
 //! ```
@@ -54,7 +55,7 @@ pub mod write;
 
 pub use catalog::{
     Catalog, Choices, DIALECT, DatabaseTable, FIRST_DIALECT, SECOND_DIALECT, SECRET_DENIED, Sample,
-    StatementOrigin, TopicInfo, TopicSize,
+    StatementOrigin, TopicInfo, TopicSize, View,
 };
 pub use cell::{Cell, read_cells};
 pub use column::{Argument, Column, ColumnType, Shape};
@@ -71,4 +72,4 @@ pub use plan::prepared::Signature;
 pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
 pub use value::array::{quoted_element, text_elements};
 pub use value::free_thread_buffers;
-pub use view::{View, view_statement};
+pub use view::view_statement;

@@ -14,6 +14,7 @@ mod declared;
 mod fields;
 mod flows;
 mod from;
+mod from_functions;
 mod group;
 pub(crate) mod index;
 pub(crate) mod inference;
@@ -47,7 +48,8 @@ mod tables;
 mod times;
 pub(crate) mod tree;
 pub(crate) mod types;
-pub(crate) mod views;
+pub(crate) mod used_views;
+mod views;
 mod windows;
 mod workers;
 

@@ -6,7 +6,7 @@
 use crate::ast::{CreateTable, Expr, ExprKind, Name};
 use crate::catalog::{Catalog, FIRST_DIALECT, SECOND_DIALECT, StatementOrigin};
 use crate::declaration::Declaration;
-use crate::error::{SqlError, SqlState};
+use crate::error::{Span, SqlError, SqlState};
 
 /// The rules by which a statement is bound and lowered. Dialect 1 has none of these flags.
 #[derive(Clone, Copy, Debug)]
@@ -177,4 +177,12 @@ impl Declaration {
         }
         Ok(table)
     }
+}
+
+/// The error for a construct of dialect 3 in an earlier one.
+pub(crate) fn needs_dialect(what: &str, span: Span) -> SqlError {
+    let help = "select it with `vltava config alter cluster --set sql.dialect=3`; after an upgrade, run \
+        `vltava cluster finalize` first";
+    SqlError::new(span, format!("{what} needs dialect 3 of SQL"), help)
+        .with_state(SqlState::FeatureNotSupported)
 }

@@ -1,35 +1,17 @@
 //! A plain view: a stored query that the binder expands wherever a statement names it.
 
-use std::collections::BTreeMap;
-
 use vltava_protocol::ids::TopicId;
 use vltava_streams::Timestamp;
 
 use crate::ast::CreateView;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, View};
 use crate::compile::QUERY_ERRORS;
 use crate::error::{SqlError, SqlState};
 use crate::plan::bind_query;
-use crate::plan::materialized::needs_dialect;
 use crate::plan::options::Options;
 use crate::plan::prepared::{Inferred, Purpose};
-use crate::rules::Rules;
+use crate::rules::{Rules, needs_dialect};
 use crate::syntax::select_all_of;
-
-/// The definition of a plain view.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct View {
-    /// It stays the same when the view is renamed or replaced. It is zero until the view is stored.
-    pub id: TopicId,
-    /// The query after `AS`, as it was written.
-    pub text: String,
-    /// The list of names before `AS`.
-    pub aliases: Vec<String>,
-    /// The names and the types of its columns when it was defined.
-    pub columns: Vec<(String, String)>,
-    /// For each name in its text, the current name of the view or the topic that it meant at that time.
-    pub inputs: BTreeMap<String, String>,
-}
 
 impl View {
     /// Checks a statement. `catalog` should have no [shapes](Catalog::shape), so that the types of the

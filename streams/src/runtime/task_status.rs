@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
 
 use crate::log_access::{LogAccess, PartitionAccess, Position, TopicIdPartition};
+use crate::runtime::mailbox::Mailbox;
 use crate::runtime::reader::Response;
 use crate::runtime::store_request::PendingRequest;
-use crate::runtime::targets::Mailbox;
 use crate::runtime::waits::Waits;
 use crate::runtime::worker_status::InboxStatus;
 use crate::task::joins::JoinCounts;

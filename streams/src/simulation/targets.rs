@@ -116,7 +116,10 @@ fn run(seed: u64) -> Result<usize, String> {
 }
 
 fn seeds() -> impl Iterator<Item = u64> {
-    let count = super::number_in("VLTAVA_SIM_SEEDS").unwrap_or(6);
+    first_seeds(super::number_in("VLTAVA_SIM_SEEDS").unwrap_or(6))
+}
+
+fn first_seeds(count: u64) -> impl Iterator<Item = u64> {
     (0..u64::MAX).filter(|seed| weighted::has_seed(*seed)).take(count as usize)
 }
 
@@ -130,6 +133,6 @@ fn output_is_complete_when_all_levels_have_replied() {
 fn early_replies_are_caught() {
     for bug in ["a reply before delivery", "a reply with a backlog"] {
         plant(Some(bug));
-        assert!(seeds().any(|seed| run(seed).is_err()), "{bug}");
+        assert!(first_seeds(super::PLANTED_SEEDS_MAX).any(|seed| run(seed).is_err()), "{bug}");
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use vltava_schemas::{Step, Type};
 
+use super::from_functions::FUNCTIONS;
 use super::options::{boolean, dotted, length};
 use super::scope::Names;
 use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window};
@@ -12,37 +13,6 @@ use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind, TableName};
 use crate::error::{Span, SqlError, SqlState, closest};
 use crate::pg_catalog::names::{catalog_relation, name_in_pipeline, without_schema};
 use crate::pg_catalog::{self, is_catalog_topic};
-
-/// Each function, with its use.
-const FUNCTIONS: [(&str, &str); 15] = [
-    (
-        "table",
-        "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'] [, message => 'name'])",
-    ),
-    ("changes", "CHANGES(topic [, message => 'name'])"),
-    ("message", "MESSAGE(topic, 'name')"),
-    ("timed", "TIMED(topic, time)"),
-    (
-        "tumble",
-        "TUMBLE(topic, time, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
-    ),
-    (
-        "hop",
-        "HOP(topic, time, slide, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
-    ),
-    ("session", "SESSION(topic, time, gap)"),
-    ("unnest", "FROM orders o, UNNEST(o.items) AS item"),
-    ("seal", "SEAL(topic, 'secret', field, …)"),
-    ("unseal", "UNSEAL(topic, 'secret', field, …)"),
-    ("silence", "SILENCE(topic, key, INTERVAL '5 minutes')"),
-    (
-        "rate_limit",
-        "RATE_LIMIT(topic, rows per second [, burst => 10] [, excess => 'topic' | wait => 1000])",
-    ),
-    ("clusters", "CLUSTERS(topic, feature, …, k => 5)"),
-    ("association_rules", "ASSOCIATION_RULES(topic, time, size, items [, item => 'sku'])"),
-    ("worker", "WORKER(name, topic, key)"),
-];
 
 /// One or more joined items of `FROM`.
 pub(super) struct Joined {
@@ -559,27 +529,6 @@ pub(super) fn check_alias(all: &[Relation], new: &Relation, span: Span) -> Resul
         }
         _ => Ok(()),
     }
-}
-
-/// Rejects a call in an expression if its function exists only in `FROM`.
-pub(super) fn check_scalar(call: &ast::Call) -> Result<(), SqlError> {
-    let Name { text, span } = &call.name;
-    let (function, bound) = text.rsplit_once('_').unwrap_or((text, ""));
-    let is_window = |name| ["tumble", "hop", "session"].contains(&name);
-    let (message, help) = match FUNCTIONS.iter().find(|it| it.0 == text) {
-        Some((name, usage)) => {
-            let from = if usage.starts_with("FROM") { "" } else { "FROM " };
-            let group = if is_window(name) { ", and GROUP BY window_start" } else { "" };
-            let message = format!("{} is a function of FROM", name.to_uppercase());
-            (message, format!("write {from}{usage}{group}"))
-        }
-        None if is_window(function) && ["start", "end"].contains(&bound) => {
-            let help = format!("write window_{bound}, with {} in FROM", function.to_uppercase());
-            (format!("there is no function {text}"), help)
-        }
-        None => return Ok(()),
-    };
-    Err(SqlError::new(*span, message, help).with_state(SqlState::FeatureNotSupported))
 }
 
 pub(super) fn needs_from(span: Span) -> SqlError {

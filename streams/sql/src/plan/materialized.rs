@@ -11,6 +11,7 @@ use super::select::{SUFFIX, Selected};
 use super::tree::Source;
 use crate::ast::{CreatePipeline, Name};
 use crate::error::{Span, SqlError, SqlState};
+use crate::rules::needs_dialect;
 
 /// The options that are about streams.
 const STREAM_OPTIONS: [&str; 10] = [
@@ -51,14 +52,6 @@ impl Binder<'_> {
         Err(SqlError::new(span, format!("a materialized view cannot use {what}"), WRITE_PIPELINE)
             .with_state(SqlState::FeatureNotSupported))
     }
-}
-
-/// The error for a construct of dialect 3 in an earlier one.
-pub(crate) fn needs_dialect(what: &str, span: Span) -> SqlError {
-    let help = "select it with `vltava config alter cluster --set sql.dialect=3`; after an upgrade, run \
-        `vltava cluster finalize` first";
-    SqlError::new(span, format!("{what} needs dialect 3 of SQL"), help)
-        .with_state(SqlState::FeatureNotSupported)
 }
 
 /// Whether a query could avoid this error if its streams were tables. Another attempt must not report a

@@ -10,7 +10,7 @@ use super::tree::weighted::Weighted;
 use super::tree::{Key, KeyForm, KeyTypes, Keyed, Node, Op, Output, Slot, Source, Store, Tree};
 use super::{Binder, Bound, Input, Rows};
 use crate::ast::{CreatePipeline, Target};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 
 impl Binder<'_> {
     /// `create` is `None` for a query, whose columns are all fields of its rows.
@@ -265,6 +265,11 @@ impl Binder<'_> {
         let others = || std::iter::once(errors).chain(late).chain(&self.uses.topics);
         for written in others().chain(target.map(|target| &target.text)) {
             if let Some(read) = self.reads.iter().find(|read| read.topic == *written) {
+                if self.has_only_tables {
+                    let message = format!("the view would read {written}, which is its own name");
+                    return Err(SqlError::new(read.span, message, "choose another name")
+                        .with_state(SqlState::DuplicateTable));
+                }
                 let message =
                     format!("the pipeline would read {written} and write to it, without end");
                 return Err(SqlError::new(read.span, message, "write to another topic"));

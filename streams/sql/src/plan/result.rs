@@ -1,7 +1,7 @@
 //! Derives the declaration of a statement's table, so that its readers know its types and its key.
 //!
-//! **Invariant:** reading a row through that declaration gives the values that the statement has computed, and
-//! the key of its record is made from the columns of the primary key.
+//! **Invariant:** reading a row through that declaration gives the values that the statement has computed,
+//! and the key of its record is made from the columns of the primary key.
 
 use std::collections::BTreeSet;
 

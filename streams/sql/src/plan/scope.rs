@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use vltava_schemas::SchemaType;
 
-use super::from::check_scalar;
+use super::from_functions::check_scalar;
 use super::group::Group;
 use super::options::dotted;
 use super::originals::TYPE_OF;

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use super::materialized::needs_dialect;
 use super::tree::{Node, Source};
 use super::{Binder, subtotals};
 use crate::catalog::Choices;
 use crate::error::SqlError;
+use crate::rules::needs_dialect;
 
 /// The input for which a statement gets one more partition.
 const PARTITION_BYTES: u64 = 1 << 30;

@@ -115,7 +115,7 @@ pub(crate) struct Uses {
     pub(crate) failure: Option<Slot>,
     /// See [`Plan::new_schema`](crate::Plan::new_schema).
     pub(crate) new_schema: Option<(String, Arc<Schema>)>,
-    pub(crate) views: super::views::UsedViews,
+    pub(crate) views: super::used_views::UsedViews,
 }
 
 impl Uses {

@@ -4,19 +4,19 @@
 //! positions, so each text is parsed as if it started on a line that no other text can have.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::mem::take;
 
+use super::Binder;
 use super::from::Joined;
-use super::materialized::needs_dialect;
 use super::tree::Reading;
-use super::{Binder, hash};
+use super::used_views::{LINES_PER_TEXT, index_of};
 use crate::ast::{Expr, Name, Query, TableName};
+use crate::catalog::View;
 use crate::error::{Span, SqlError, SqlState};
 use crate::pg_catalog::is_catalog_topic;
 use crate::pg_catalog::names::{catalog_relation, without_schema};
-use crate::syntax::{TEXT_BYTES_MAX, parse_view};
-use crate::view::View;
+use crate::rules::needs_dialect;
+use crate::syntax::parse_view;
 
 /// The most topics, views, subqueries and functions in `FROM`, after views are expanded.
 pub(super) const RELATIONS_MAX: usize = 256;
@@ -24,8 +24,6 @@ pub(super) const RELATIONS_MAX: usize = 256;
 const LEVELS_MAX: usize = 32;
 /// The expression around a subquery counts as one more level for each such part of its depth.
 pub(super) const DEPTH_PER_LEVEL: usize = 4;
-/// More lines than any text has.
-const LINES_PER_TEXT: u32 = 2 * TEXT_BYTES_MAX as u32;
 
 /// Owns the trees of the views while a statement is bound.
 pub(super) struct ParsedViews([OnceCell<Box<ParsedView>>; RELATIONS_MAX]);
@@ -47,29 +45,6 @@ pub(super) struct Expansion<'a> {
     current: Option<&'a ParsedView>,
     /// How deep the current query is nested.
     pub(super) levels: usize,
-}
-
-/// What a statement has to do with views.
-#[derive(Clone, Default)]
-pub(crate) struct UsedViews {
-    /// See [`Plan::views`](crate::Plan::views).
-    pub(crate) all: BTreeMap<String, View>,
-    /// Its own [`View::inputs`].
-    pub(crate) inputs: BTreeMap<String, String>,
-    /// The [site](ParsedView::site) of each view, in the order of their lines.
-    sites: Vec<Span>,
-}
-
-impl UsedViews {
-    /// The place in the statement itself that stands for a place in any of the texts.
-    pub(crate) fn place(&self, span: Span) -> Span {
-        index_of(span).and_then(|at| self.sites.get(at).copied()).unwrap_or(span)
-    }
-
-    /// Identifies the texts of the views, if one of these lines is in such a text.
-    pub(super) fn hash_for(&self, mut lines: impl Iterator<Item = u32>) -> Option<u32> {
-        lines.any(|line| line >= LINES_PER_TEXT).then(|| hash(&format!("{:?}", self.all)))
-    }
 }
 
 impl ParsedViews {
@@ -239,11 +214,6 @@ impl<'a> Binder<'a> {
         Err(SqlError::new(span, message, "make one of the views a materialized view")
             .with_state(SqlState::ProgramLimitExceeded))
     }
-}
-
-/// The position of the view in whose text a place is.
-fn index_of(span: Span) -> Option<usize> {
-    (span.line / LINES_PER_TEXT).checked_sub(1).map(|index| index as usize)
 }
 
 /// A name as a key of [`View::inputs`]. The topic `"public.t"` is not the table `public.t`.

@@ -96,8 +96,8 @@ fn pipeline(cluster: &Cluster, name: &str, query: &str) -> Plan {
     plan(cluster, &format!("CREATE PIPELINE {name} AS INSERT INTO {name} {query}"))
 }
 
-/// Runs a statement over all records, and adds its table with the stored text of its declaration. Its name says
-/// whether it is a view.
+/// Runs a statement over all records, and adds its table with the stored text of its declaration. Its name
+/// says whether it is a view.
 fn create(cluster: &mut Cluster, name: &str, query: &str) -> (String, Table) {
     let is_view = name.starts_with("view");
     let view = format!("CREATE MATERIALIZED VIEW {name} AS {query}");
@@ -148,9 +148,8 @@ fn cluster() -> Cluster {
 
 #[test]
 fn rows_types_and_key_do_not_depend_on_the_cuts() {
-    let scale = std::env::var("VLTAVA_TEST_SCALE").map_or(1, |it| it.parse().unwrap());
     let mut with_keys = 0;
-    for seed in 0..40 * scale {
+    for seed in 0..crate::fuzz::cases(40) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut cut = cluster();
         for record in history(&mut random) {

@@ -16,7 +16,7 @@ use super::deleted_topics::DeletedTopics;
 use super::execution::Execution;
 use super::outbox::Outbox;
 use super::steps::Steps;
-use crate::runtime::targets::Target;
+use crate::runtime::mailbox::Target;
 use crate::weighted::lasting_failures;
 
 #[derive(Clone, Copy)]

@@ -184,6 +184,7 @@ fn only_a_materialized_view_changes_its_topic(broker: &Broker) -> Tested {
     run(
         &mut client,
         "CREATE TABLE own_t (id integer PRIMARY KEY, n integer); INSERT INTO own_t VALUES (1, 5), (2, 5);
+         COMMIT;
          CREATE VIEW own_v AS SELECT n FROM own_t;
          CREATE MATERIALIZED VIEW own_m AS SELECT n, count(*) FROM own_v GROUP BY n",
     )?;
@@ -233,13 +234,13 @@ fn failed_or_canceled_create_leaves_nothing(broker: &Broker) -> Tested {
     let (_, mut client) = log_in(broker)?;
     run(
         &mut client,
-        "CREATE TABLE source (id integer PRIMARY KEY); INSERT INTO source VALUES (0), (1);
+        "CREATE TABLE source (id integer PRIMARY KEY); INSERT INTO source VALUES (0), (1); COMMIT;
          CREATE MATERIALIZED VIEW before AS SELECT id FROM source",
     )?;
     let create = |query| format!("CREATE MATERIALIZED VIEW undone AS {query}");
     for (text, expected) in [
         (create("SELECT missing FROM source"), "42703"),
-        (create("SELECT id, 1 / id AS q FROM source"), "22012"),
+        (create("SELECT id, 1 / id AS q FROM source"), "22000"),
     ] {
         check_errors(&mut client, &[(&text, expected)]);
         let left = topics(broker, "undone")?;
@@ -387,7 +388,7 @@ fn plain_view_has_the_permissions_of_its_reader(broker: &Broker) -> Tested {
 fn kill_during_create_or_cascade_leaves_no_topic() -> Tested {
     let mut broker = open_broker()?;
     let chain =
-        "CREATE TABLE IF NOT EXISTS k_t (id integer PRIMARY KEY); INSERT INTO k_t VALUES (1);
+        "CREATE TABLE IF NOT EXISTS k_t (id integer PRIMARY KEY); INSERT INTO k_t VALUES (1); COMMIT;
         CREATE OR REPLACE VIEW k_v AS SELECT id FROM k_t;
         CREATE MATERIALIZED VIEW IF NOT EXISTS k_a AS SELECT id FROM k_v;
         CREATE MATERIALIZED VIEW IF NOT EXISTS k_b AS SELECT count(*) FROM k_a";
