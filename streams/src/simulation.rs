@@ -58,7 +58,6 @@ mod reads;
 mod replica;
 mod restores;
 mod service;
-mod targets;
 mod throttled;
 mod timed;
 mod traffic;

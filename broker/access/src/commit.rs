@@ -25,11 +25,10 @@ use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::security::Operation;
 use vltava_node::peers::hello::Purpose;
-use vltava_node::peers::messages::PartitionId;
 use vltava_node::peers::request::{PeerRequest, THIS_NODE};
 use vltava_node::router::{FailedAttempt, Retry};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Sequence, Timestamp, TopicId};
+use vltava_protocol::ids::{PartitionIndex, ProducerId, Sequence, Timestamp, TopicId};
 use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, TransactionResult};
@@ -151,10 +150,7 @@ impl TransactionalProducer<'_> {
             [(only, batches)] if batches.len() == 1 => {
                 let batch = build(&batches[0], &BatchFields::default(), self.access.clock().now());
                 let topic = self.access.topic(Operation::Write, only.id)?;
-                let offset = topic.append(only.partition, &batch, deadline).await?;
-                let end = offset + batches[0].len() as i64;
-                self.access.note_commit(&[((only.id, only.partition), end)]);
-                Ok(())
+                topic.append(only.partition, &batch, deadline).await.map(drop)
             }
             _ => self.commit_transaction(partitions, deadline).await,
         }
@@ -246,9 +242,8 @@ impl TransactionalProducer<'_> {
         let deadline = Instant::now() + PHASE_MAX;
         let ended = end.send(&node, &id, deadline).await;
         // Even if the abort has failed, this transaction can never be committed.
-        let ends = appended.map_err(|failure| NotCommitted { is_unknown: false, ..failure })?;
+        appended.map_err(|failure| NotCommitted { is_unknown: false, ..failure })?;
         ended?;
-        self.access.note_commit(&ends);
         // A repeated end waits for the markers, so that the caller can read its records. They are committed
         // even if this fails.
         in_use.is_complete = end.send(&node, &id, deadline).await.is_ok();
@@ -275,13 +270,12 @@ impl TransactionalProducer<'_> {
         Ok(())
     }
 
-    /// Returns the offset after the records in each partition.
     async fn append_in_transaction(
         &self,
         BegunTransaction { producer, started }: BegunTransaction,
         partitions: Vec<(TransactionPartition, Batches)>,
         deadline: Instant,
-    ) -> Result<Vec<(PartitionId, Offset)>, NotCommitted> {
+    ) -> Result<(), NotCommitted> {
         let first = BatchFields {
             attributes: BatchFields::default().attributes.with_transactional(),
             producer_id: producer.id,
@@ -297,24 +291,19 @@ impl TransactionalProducer<'_> {
             outcomes.push(tasks.spawn(async move {
                 let topic = access.topic(Operation::Write, id)?;
                 let mut fields = first;
-                let mut end = Offset::ZERO;
                 for records in batches {
                     let batch = build(&records, &fields, now);
-                    let count = records.len() as i32;
-                    fields.base_sequence.0 += count;
+                    fields.base_sequence.0 += records.len() as i32;
                     drop(records);
-                    let offset =
-                        topic.append_in(Some(started), partition, &batch, deadline).await?;
-                    end = offset + i64::from(count);
+                    topic.append_in(Some(started), partition, &batch, deadline).await?;
                 }
-                Ok::<_, NotCommitted>(((id, partition), end))
+                Ok::<(), NotCommitted>(())
             }));
         }
-        let mut ends = Vec::new();
         for outcome in outcomes {
-            ends.push(outcome.await.map_err(|_| ErrorCode::UnknownServerError)??);
+            outcome.await.map_err(|_| ErrorCode::UnknownServerError)??;
         }
-        Ok(ends)
+        Ok(())
     }
 }
 

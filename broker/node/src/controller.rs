@@ -66,7 +66,6 @@ mod statements;
 mod suspects;
 pub mod unclean;
 mod version;
-mod views;
 mod workers;
 
 /// How long a change waits for the leaders of new partitions. After that, it succeeds without them.

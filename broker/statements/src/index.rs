@@ -11,13 +11,14 @@ use vltava_sql::{Plan, Span};
 use super::SqlAccess;
 use super::binding::bind_stored;
 use super::catalog::SqlCatalog;
-use super::rejections::{StatementError, rejected};
+use super::commands::StatementError;
 use super::system;
 
 impl SqlAccess<'_> {
     /// Waits until this node knows all declarations and indexes that exist now.
     pub async fn await_declarations(self) -> Result<(), StatementError> {
-        self.newest_image().await.map(drop)
+        let image = self.node().controller.newest_image().await;
+        image.map(drop).map_err(|error| StatementError::Failed(error.to_string()))
     }
 
     /// Fails unless the caller may create and drop the index of a topic.
@@ -87,6 +88,6 @@ impl SqlAccess<'_> {
             operations,
         };
         let changed = self.0.clone().alter_configs(vec![change], false).await.remove(0);
-        changed.map_err(|error| rejected(error, span))
+        changed.map_err(|error| StatementError::Failed(error.to_string()))
     }
 }

@@ -6,11 +6,7 @@ use crate::action::Action;
 use crate::stats::{NodeStats, PipelineState, PipelineStats, RecordPosition};
 use crate::text::{list, name, plural, printable, sentence};
 
-pub(super) fn pipeline(
-    pipeline: &PipelineStats,
-    node: &NodeStats,
-    commands: &Commands,
-) -> Vec<Finding> {
+pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
     let shown = name(&pipeline.name);
     let about = About::Pipeline(pipeline.name.clone());
     let mut found = Vec::new();
@@ -19,7 +15,7 @@ pub(super) fn pipeline(
             level: Level::Critical,
             rule: Rule::PipelineStopped,
             title: format!("Pipeline {shown} has stopped"),
-            cause: sentence(&printable(stopped)) + &readers(pipeline, node).unwrap_or_default(),
+            cause: sentence(&printable(stopped)),
             steps: steps_after_stop(pipeline, commands),
             about: about.clone(),
         });
@@ -74,21 +70,6 @@ pub(super) fn pipeline(
         });
     }
     found
-}
-
-/// The sentence that names the pipelines which read the results of a stopped one, also through others.
-fn readers(stopped: &PipelineStats, node: &NodeStats) -> Option<String> {
-    let mut others: Vec<_> = node.pipelines.iter().filter(|it| it.name != stopped.name).collect();
-    let (mut writers, mut names) = (vec![stopped], Vec::new());
-    while let Some(writer) = writers.pop() {
-        let reads_it =
-            |it: &mut &PipelineStats| it.reads.iter().any(|it| writer.writes.contains(it));
-        for reader in others.extract_if(.., reads_it) {
-            names.push(&reader.name);
-            writers.push(reader);
-        }
-    }
-    (!names.is_empty()).then(|| format!(" So the results of {} are out of date too.", list(&names)))
 }
 
 /// Records that were deleted before a pipeline read them, or lost after it did.

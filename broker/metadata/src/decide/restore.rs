@@ -122,9 +122,7 @@ fn allowed_from(record: &MetadataRecord) -> Phase {
         Record::Topic { .. }
         | Record::Partitions { .. }
         | Record::TopicDeleted { .. }
-        | Record::Statement { .. }
-        | Record::View { .. }
-        | Record::ViewsDropped(_) => Phase::Ready,
+        | Record::Statement { .. } => Phase::Ready,
         // Anything else could conflict with the import, or use an id that the source has assigned.
         _ => Phase::Loading,
     }
@@ -152,8 +150,6 @@ fn check_target(image: &MetadataImage, source: &MetadataImage) -> Result<(), Con
         format!("has the topic {}", topic.name)
     } else if let Some(name) = image.statements.keys().next() {
         format!("has the pipeline {name}")
-    } else if let Some((_, view)) = image.views.all().next() {
-        format!("has the view {}", view.name)
     } else if image.topics().any(|topic| source.topic_by_id(topic.id).is_some())
         || source.topics().any(|topic| image.purging.contains(&topic.id))
     {

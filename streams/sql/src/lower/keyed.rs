@@ -151,7 +151,7 @@ impl Lowering<'_> {
             }
             if let Some(name) = &input.repartition {
                 let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };
-                records = self.repartition(records, &name);
+                records = records.repartition(&name);
                 let texts = self.shaped_texts(columns);
                 let shape = if texts.is_empty() {
                     "repartition".to_owned()

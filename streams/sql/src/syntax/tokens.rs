@@ -162,8 +162,9 @@ fn normalize(before: &[TokenWithSpan], rest: &[TokenWithSpan]) -> Result<(Token,
                 Some(name) => (name.to_owned(), name.split(' ').count()),
                 None => (word.value.clone(), 1),
             };
-            // Elsewhere, the brackets are an index or belong to a declaration.
-            if let [.., cast] = before
+            // Only a parameter can be cast to an array type.
+            if let [.., operand, cast] = before
+                && matches!(operand.token, Token::Placeholder(_))
                 && is_one_of(&cast.token, ":: as")
                 && starts_with(rest[count..].iter(), "[ ]")
             {

@@ -17,7 +17,7 @@ use crate::suite::security::permissions::{ALL, READ, Rules, TOPIC, WRITE};
 use crate::suite::security::{PASSWORD, delete_user, new_user};
 use crate::suite::{BINARY, vltava};
 
-pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn add(suite: &mut Suite) {
     let broker = &Shared::new(2, || Broker::start(options()));
@@ -38,19 +38,16 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(every_node_looks_up_what_another_has_written).takes(3, 60);
 }
 
-pub(super) fn options() -> BrokerOptions {
+fn options() -> BrokerOptions {
     let options = BrokerOptions::new(BINARY).secured().postgres();
     options.set("postgres.ssl.enable", "false").set("num.partitions", "1")
 }
 
-pub(super) fn connect(broker: &Broker, user: &str) -> Tested<Client> {
+fn connect(broker: &Broker, user: &str) -> Tested<Client> {
     Ok(connect_with_notices(broker, user)?.0)
 }
 
-pub(super) fn connect_with_notices(
-    broker: &Broker,
-    user: &str,
-) -> Tested<(Client, mpsc::Receiver<String>)> {
+fn connect_with_notices(broker: &Broker, user: &str) -> Tested<(Client, mpsc::Receiver<String>)> {
     let url = format!("postgres://{user}:{PASSWORD}@{}/vltava", broker.postgres()?);
     let mut config = url.parse::<Config>()?;
     let (sender, notices) = mpsc::channel();
@@ -67,7 +64,7 @@ fn log_in(broker: &Broker) -> Tested<(String, Client)> {
 }
 
 /// Returns the rows of the statements, with a space between the values.
-pub(super) fn run(client: &mut Client, text: &str) -> Tested<Vec<String>> {
+fn run(client: &mut Client, text: &str) -> Tested<Vec<String>> {
     let mut rows = Vec::new();
     for message in client.simple_query(text).map_err(|error| format!("{text}: {error:?}"))? {
         if let SimpleQueryMessage::Row(row) = message {
@@ -93,7 +90,7 @@ fn await_index(broker: &Broker, user: &str, table: &str) -> Tested {
 }
 
 /// The error code of a statement that must fail.
-pub(super) fn code<T>(result: Result<T, postgres::Error>) -> String {
+fn code<T>(result: Result<T, postgres::Error>) -> String {
     let error = result.map(drop).expect_err("the statement must fail");
     error.code().map_or_else(|| format!("{error:?}"), |state| state.code().to_owned())
 }
@@ -262,7 +259,7 @@ fn tombstone_follows_its_row_when_partitions_are_added(broker: &Broker) -> Teste
 }
 
 /// Writes the row with the key 21 in a transaction that stays open.
-pub(super) fn hold_row(broker: &Broker, topic: &str, partition: i32) -> Tested<BaseProducer> {
+fn hold_row(broker: &Broker, topic: &str, partition: i32) -> Tested<BaseProducer> {
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
         .set("transactional.id", topic)
