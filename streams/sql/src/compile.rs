@@ -70,6 +70,8 @@ pub struct Plan {
     pub limit: Option<u64>,
     /// For a query without `FROM`: its only row, as JSON, or none. Such a plan has no topology.
     pub constant: Option<Vec<Vec<u8>>>,
+    /// Whether its rows can return to a task through internal topics.
+    has_cycle: bool,
     name: String,
     /// See [`CreatePipeline::words`].
     words: String,
@@ -129,6 +131,17 @@ impl Plan {
         };
         let plan =
             Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)?;
+        // A stream on a cycle cannot wait for its tables, so its lookups would miss their rows.
+        if plan.has_cycle && !catalog.origin().is_stored {
+            let message = "the rows of a lookup would return to the task that reads its table, so a later \
+                lookup could miss rows";
+            return Err(SqlError::new(
+                create.name.span,
+                message,
+                "add the option repartition = true",
+            )
+            .with_state(SqlState::FeatureNotSupported));
+        }
         Ok(Self { words: create.words.clone(), ..plan })
     }
 
@@ -210,6 +223,7 @@ impl Plan {
             is_sorted: !output.order.is_empty(),
             limit: None,
             constant: None,
+            has_cycle: false,
             name: name.to_owned(),
             words: String::new(),
             tree: Arc::new(tree),
@@ -229,7 +243,7 @@ impl Plan {
             return Ok(plan);
         }
         let lowered = lower(&plan.tree, name, &plan.target(name));
-        lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
+        let program = lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
         plan.needs_order = lowered.needs_order;
         plan.has_partials = lowered.has_partials && plan.tree.combines_groups;
         if let Some(tree) = share(&plan.tree, lowered.occurrences) {
@@ -240,7 +254,7 @@ impl Plan {
                 return Ok(Self { stores: shared.stores, tree, ..plan });
             }
         }
-        Ok(Self { stores: lowered.stores, ..plan })
+        Ok(Self { stores: lowered.stores, has_cycle: program.has_cycle(), ..plan })
     }
 
     /// The topic to which a topology with this name writes its results. A database follows an internal one.

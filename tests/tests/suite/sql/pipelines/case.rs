@@ -273,6 +273,12 @@ impl Case {
             }
             other => panic!("{other:?}"),
         });
+        // A pipeline whose tasks would form a cycle is rejected with this advice.
+        let advised = text.replace("repartition = false", "repartition = true");
+        if advised != text && plan.as_ref().is_err_and(|it| it.help.ends_with("repartition = true"))
+        {
+            return self.plan(&advised);
+        }
         let plan = plan.map_err(|error| error.render(text))?;
         assert!(!plan.topology("p", None).build().unwrap().has_cycle(), "{text}");
         Ok(plan)
