@@ -19,6 +19,7 @@ mod schemas;
 mod shop;
 mod sql;
 mod start;
+mod views;
 mod vltava;
 mod workers;
 
@@ -66,6 +67,8 @@ enum Command {
     Start(start::Options),
     /// Measure tiered storage: the latency of producers, a cold reader, and a new replica. Needs `minio`.
     Tiering(tiering::Options),
+    /// Measure what materialized views cost: CPU time beside a filter, state, and partitions.
+    Views(views::Options),
     /// Measure what calls to a worker cost: throughput, CPU time and latency. Needs Go.
     Workers(workers::Options),
 }
@@ -85,6 +88,7 @@ fn main() -> ExitCode {
         Command::Sql(options) => sql::run(&options).map_err(|error| error.to_string()),
         Command::Start(options) => start::run(&options).map_err(|error| error.to_string()),
         Command::Tiering(options) => tiering::run(&options).map_err(|error| error.to_string()),
+        Command::Views(options) => views::run(&options).map_err(|error| error.to_string()),
         Command::Workers(options) => workers::run(&options).map_err(|error| error.to_string()),
     };
     match result {

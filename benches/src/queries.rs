@@ -21,9 +21,9 @@ use crate::shop::{self, execute, percentile};
 use crate::sql::print_head;
 use crate::vltava::{find_or_build, scratch};
 
-const PARTITIONS: i32 = 4;
-const TABLES: &str = "CREATE TABLE customers (customer text PRIMARY KEY, region text, balance bigint); \
-                      CREATE TABLE regions (region text PRIMARY KEY, zone text)";
+pub(crate) const PARTITIONS: i32 = 4;
+pub(crate) const TABLES: &str = "CREATE TABLE customers (customer text PRIMARY KEY, region text, \
+    balance bigint); CREATE TABLE regions (region text PRIMARY KEY, zone text)";
 pub(crate) const FILTER: &str = "SELECT id, customer, amount FROM orders WHERE amount >= 99990";
 pub(crate) const FEW_KEYS: &str =
     "SELECT region, count(*), sum(amount) FROM orders GROUP BY region";
@@ -244,14 +244,14 @@ fn run_vltava(broker: &Broker, client: &mut Client, sql: &str, limit: Duration) 
 }
 
 /// Fails unless the rows are the same. Their order counts only if the query has one.
-fn check_rows(sql: &str, mut found: Vec<String>, mut expected: Vec<String>) -> Tested {
+pub(crate) fn check_rows(sql: &str, mut found: Vec<String>, mut expected: Vec<String>) -> Tested {
     if !sql.contains("ORDER BY") {
         found.sort_unstable();
         expected.sort_unstable();
     }
     let mut rows = (0..found.len().max(expected.len())).map(|at| (found.get(at), expected.get(at)));
     match rows.find(|(ours, theirs)| ours != theirs) {
-        Some((ours, theirs)) => Err(format!("{sql}: got {ours:?}, but DuckDB {theirs:?}").into()),
+        Some((ours, theirs)) => Err(format!("{sql}: got {ours:?}, but expected {theirs:?}").into()),
         None => Ok(()),
     }
 }

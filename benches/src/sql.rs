@@ -8,7 +8,7 @@ mod keys;
 mod nexmark;
 mod rows;
 mod statement;
-mod tpch;
+pub(crate) mod tpch;
 
 use std::path::{Path, PathBuf};
 use std::thread;

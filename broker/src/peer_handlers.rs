@@ -16,6 +16,7 @@ use vltava_access::backups::BackupCall;
 use vltava_access::commit::StepTransaction;
 use vltava_access::expiry::ExpirePoints;
 use vltava_access::find_offset::FindOffset;
+use vltava_access::freshness::{AwaitStable, ReachOffsets};
 use vltava_access::group_changes::ChangeGroup;
 use vltava_access::lag::lags_here;
 use vltava_access::look_up::LookUp;
@@ -280,13 +281,8 @@ static HANDLERS: &[Handler] = &[
         topic.read_uncommitted_here(it).await?
     }),
     handler!(|cx, _: ReportRestore| restores::report(&cx.node()?.objects)),
-    handler!(|cx, it: BackupStep| {
-        if cx.by != THIS_NODE {
-            return Err(ErrorCode::ClusterAuthorizationFailed.into());
-        }
-        cx.node()?.objects.backups.respond(it).await
-    })
-    .up_to(BACKUP_BYTES_MAX),
+    handler!(|cx, it: BackupStep| cx.own_node()?.objects.backups.respond(it).await)
+        .up_to(BACKUP_BYTES_MAX),
     handler!(|cx, it: BackupCall| cx.access()?.call_backup_here(it)?),
     handler!(|cx, it: LossCall| cx.access()?.call_loss_here(it).await?),
     handler!(|cx, _: IsDiskLow| is_disk_low(&cx.node()?.objects).await),
@@ -297,6 +293,8 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: CanRebuild| can_rebuild(&cx.node()?.objects, it).await),
     handler!(|cx, it: LocalOffsets| local_offsets(&cx.node()?.objects, it)),
     handler!(|cx, it: LeadsAlone| it.respond(&cx.node()?.partitions)),
+    handler!(|cx, it: AwaitStable| it.respond(cx.own_node()?).await).up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: ReachOffsets| it.respond(cx.own_node()?).await).up_to(LIST_BYTES_MAX),
 ];
 
 /// Reports whether a pipeline runs on this node.
@@ -408,6 +406,14 @@ impl PeerHandlers {
 impl PeerContext<'_> {
     fn node(&self) -> Result<&Arc<Node>, PeerRejection> {
         self.running().map(|(node, _)| node)
+    }
+
+    /// This node, for a request that another node may send only on its own behalf.
+    fn own_node(&self) -> Result<&Arc<Node>, PeerRejection> {
+        if self.by != THIS_NODE {
+            return Err(ErrorCode::ClusterAuthorizationFailed.into());
+        }
+        self.node()
     }
 
     fn collector(&self) -> Result<&Collector, PeerRejection> {

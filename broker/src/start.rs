@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use vltava_access::Node;
 use vltava_access::background::audit;
 use vltava_access::commit::Commits;
+use vltava_access::freshness::Freshness;
 use vltava_access::listener::Server;
 use vltava_access::registry::RegistryRuntime;
 use vltava_access::validation::Validator;
@@ -370,6 +371,7 @@ fn add_features(
         producer_limit: ProducerLimit::new(resources.bytes()),
         validator: Validator::default(),
         commits: Commits::new(sealed.keys().cloned().collect()),
+        freshness: Freshness::default(),
         audit: Audit::new(config, clock.clone(), metrics.audit.clone()),
         guesses: Guesses::of(config),
         verdict: VerdictSource::default(),

@@ -129,9 +129,9 @@ pub use format::{
 pub use operator_kind::OperatorKind;
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
-    Apart, Change, Clusters, Combiner, Event, Excess, GlobalTable, Items, JoinWindow, MarkStores,
-    Partial, Rate, Reject, Rules, Store, Table, Tried, Windowed, Work, Worker, expiring, k_means,
-    linked, per_second, rules, within, worker,
+    Apart, Change, Clusters, Combiner, Distinct, DistinctValues, Event, Excess, GlobalTable, Items,
+    JoinWindow, MarkStores, Partial, Rate, Reject, Rules, Store, Table, Tried, Windowed, Work,
+    Worker, expiring, k_means, linked, per_second, rules, within, worker,
 };
 pub use pattern::{
     AfterMatch, Candidate, Found, Pattern, PatternError, Seen, Taken, Times, in_any_order, one_of,
@@ -148,6 +148,8 @@ pub use runtime::report::PipelineReport;
 pub use runtime::status::{
     Missing, NodeStatus, PipelineStatus, Quantiles, StatementInfo, TaskInfo,
 };
+#[doc(hidden)]
+pub use runtime::targets::{Reaching, Unreachable};
 pub use runtime::task_status::{Restoring, StoreSize};
 pub use runtime::waits::{Wait, WaitReason};
 pub use runtime::worker_status::{FailingEvent, InboxStatus};
@@ -170,10 +172,14 @@ pub use task::work::count_work;
 pub use topology::explain::Explanation;
 pub use topology::limits::Limits;
 pub use topology::operator::Function;
+#[doc(hidden)]
+pub use topology::order::TaskGroup;
 pub use topology::plan::BuildError;
 pub use topology::sink::{Sink, SinkConnection, SinkError, SinkSource};
 pub use topology::stream::{BoxedStream, End, Stream};
 pub use topology::timing::Start;
+#[doc(hidden)]
+pub use topology::view::OnError;
 pub use topology::{Program, Topology};
 pub use typed::{Parsed, Typed, typed};
 use vltava_port::crash_notes;

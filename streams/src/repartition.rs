@@ -14,6 +14,7 @@
 //! watermark    time: the task's
 //!              header: version u8 = 0 | newest upstream time i64 | read upstream i64 | read i64
 //!                      and if it is idle: due i64 | positions i64…
+//!              or:     version u8 = 1 | caught up i64 | the same
 //! ```
 
 use std::time::{Duration, Instant};
@@ -31,6 +32,8 @@ use crate::state::store::{StateStore, StoreId};
 /// The header of a watermark, which has neither key nor value.
 const WATERMARK: &[u8] = b"vltava.time";
 const VERSION: u8 = 0;
+/// The version of a watermark with [`Progress::caught_up`], which needs cluster version 7.
+const CAUGHT_UP_VERSION: u8 = 1;
 /// The interval between watermarks, per partition that gets them, because each one costs an append.
 const INTERVAL: Duration = Duration::from_millis(20);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -62,6 +65,8 @@ pub(crate) struct Progress {
     pub(crate) read: i64,
     /// Set if it has nothing to read.
     pub(crate) idle: Option<Idle>,
+    /// A time on the wall clock. It has processed all records that the user topics before it had by then.
+    pub(crate) caught_up: Option<Timestamp>,
 }
 
 /// What readers need to know about an idle task.
@@ -80,18 +85,22 @@ impl Progress {
         });
         let (time, read_before) = self.upstream;
         let numbers = [time.0, read_before, self.read].into_iter().chain(idle);
-        [VERSION].into_iter().chain(numbers.flat_map(i64::to_be_bytes)).collect()
+        let numbers = self.caught_up.map(|time| time.0).into_iter().chain(numbers);
+        let version = if self.caught_up.is_some() { CAUGHT_UP_VERSION } else { VERSION };
+        [version].into_iter().chain(numbers.flat_map(i64::to_be_bytes)).collect()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (numbers, rest) = bytes.strip_prefix(&[VERSION])?.as_chunks();
+        let (version, numbers) = bytes.split_first().filter(|_| !is_newer(bytes))?;
+        let (numbers, rest) = numbers.as_chunks();
         let mut numbers = numbers.iter().map(|number| i64::from_be_bytes(*number));
+        let caught_up = if *version == VERSION { None } else { Some(Timestamp(numbers.next()?)) };
         let time = Timestamp(numbers.next().filter(|_| rest.is_empty())?);
         let upstream = (time, numbers.next()?);
         let read = numbers.next()?;
         let due = numbers.next().map(Timestamp);
         let idle = due.map(|due| Idle { due, positions: numbers.map(Offset).collect() });
-        Some(Self { upstream, read, idle })
+        Some(Self { upstream, read, idle, caught_up })
     }
 }
 
@@ -111,7 +120,7 @@ pub(crate) fn read_watermark<'a>(record: &RawRecord<'a>) -> Option<&'a [u8]> {
 
 /// Whether an encoded [`Progress`] has a version that this build does not know.
 pub(crate) fn is_newer(progress: &[u8]) -> bool {
-    progress.first() != Some(&VERSION)
+    !matches!(progress.first(), Some(&(VERSION | CAUGHT_UP_VERSION)))
 }
 
 /// Stores the watermark of a task that writes to `source`.
@@ -152,6 +161,8 @@ pub(crate) struct InputWatermark {
     pub(crate) is_idle: bool,
     /// The writer with the oldest time among those that are not idle.
     pub(crate) slowest: Option<(Timestamp, i32)>,
+    /// The oldest [`Progress::caught_up`] among them.
+    pub(crate) caught_up: Timestamp,
 }
 
 impl RepartitionInput {
@@ -178,7 +189,8 @@ impl RepartitionInput {
     /// Whether the writers have passed `time`, or have caught up. A writer reports itself as idle only after
     /// all tasks before it have caught up, so records that these have received since do not count.
     pub(crate) fn has_passed(&self, rows: &StateStore, time: Timestamp) -> bool {
-        self.combine(rows, |_| true).is_some_and(|all| all.is_idle || all.limit >= time)
+        let all = self.combine(rows, |_| true);
+        all.is_some_and(|all| all.is_idle || all.limit.max(all.caught_up) >= time)
     }
 
     /// Combines the watermarks of all writers. `is_at_end` checks the sum in [`Progress::upstream`].
@@ -193,8 +205,15 @@ impl RepartitionInput {
         let newest_upstream = writers.iter().map(|(_, (_, progress))| progress.upstream).max();
         let newest = Timestamp::NONE;
         let limit = Timestamp(i64::MAX);
-        let mut all = InputWatermark { newest, read: 0, limit, is_idle: true, slowest: None };
-        for (task, (time, Progress { upstream, read, idle })) in writers {
+        let mut all = InputWatermark {
+            newest,
+            read: 0,
+            limit,
+            is_idle: true,
+            slowest: None,
+            caught_up: limit,
+        };
+        for (task, (time, Progress { upstream, read, idle, caught_up })) in writers {
             let is_current = Some(upstream) == newest_upstream && is_at_end(upstream.1);
             let ends = self.ends.get(task as usize).map_or(&[][..], Vec::as_slice);
             let has_read = |it: &Idle| ends.iter().zip(&it.positions).all(|(end, at)| at >= end);
@@ -202,6 +221,9 @@ impl RepartitionInput {
             all.newest = all.newest.max(time);
             all.read = all.read.wrapping_add(read);
             all.is_idle &= idle.is_some();
+            if idle.is_none() {
+                all.caught_up = all.caught_up.min(caught_up.unwrap_or(Timestamp::NONE));
+            }
             all.slowest =
                 all.slowest.into_iter().chain(idle.is_none().then_some((time, task))).min();
             let limit = idle.map_or(time, |idle| Timestamp(idle.due.0.saturating_sub(1)));
@@ -322,7 +344,8 @@ mod tests {
                 due: Timestamp(due),
                 positions: vec![Offset(position)],
             });
-            let progress = Progress { upstream: (Timestamp(upstream), 0), read: 0, idle };
+            let progress =
+                Progress { upstream: (Timestamp(upstream), 0), read: 0, idle, caught_up: None };
             store_watermark(&mut rows, &input.source, from, Timestamp(time), &progress.encode());
             let all = input.watermark(&rows);
             all.map(|all| (all.newest.min(all.limit).0, all.is_idle))
@@ -353,8 +376,12 @@ mod tests {
         let input = RepartitionInput::new(source.clone(), 2);
         let mut is_idle_after = |task: i64, read_before| {
             let idle = Some(Idle { due: Timestamp(i64::MAX), positions: Vec::new() });
-            let progress =
-                Progress { upstream: (Timestamp(9), read_before), read: read_before, idle };
+            let progress = Progress {
+                upstream: (Timestamp(9), read_before),
+                read: read_before,
+                idle,
+                caught_up: None,
+            };
             store_watermark(&mut rows, &source, ProducerId(task), Timestamp(9), &progress.encode());
             input.watermark(&rows).is_some_and(|all| all.is_idle)
         };
@@ -372,7 +399,7 @@ mod tests {
         input.upstream_end = Some(6);
         for is_idle in [false, true] {
             let idle = is_idle.then(|| Idle { due: Timestamp(i64::MAX), positions: Vec::new() });
-            let progress = Progress { upstream: (Timestamp(9), 5), read: 5, idle };
+            let progress = Progress { upstream: (Timestamp(9), 5), read: 5, idle, caught_up: None };
             store_watermark(&mut rows, &source, ProducerId(0), Timestamp(9), &progress.encode());
             assert_eq!(input.watermark(&rows).unwrap().limit, Timestamp(9));
             assert_eq!(input.has_passed(&rows, Timestamp(100)), is_idle);
@@ -393,7 +420,8 @@ mod tests {
             (900, 7, 2),
         ];
         let sent = writes.map(|(ms, time, read)| {
-            let progress = Progress { upstream: (Timestamp::NONE, 0), read, idle: None };
+            let progress =
+                Progress { upstream: (Timestamp::NONE, 0), read, idle: None, caught_up: None };
             schedule.on_write(1, Timestamp(time), progress, start + Duration::from_millis(ms)).0
         });
         assert_eq!(sent, [true, false, true, false, true, false, true]);
@@ -403,8 +431,11 @@ mod tests {
     fn progress_is_read_as_it_was_written() {
         let idle = Idle { due: Timestamp(5), positions: vec![Offset(1), Offset(2)] };
         for idle in [None, Some(idle)] {
-            let progress = Progress { upstream: (Timestamp(-1), 3), read: 4, idle };
-            assert_eq!(Progress::decode(&progress.encode()), Some(progress));
+            for caught_up in [None, Some(Timestamp(6))] {
+                let idle = idle.clone();
+                let progress = Progress { upstream: (Timestamp(-1), 3), read: 4, idle, caught_up };
+                assert_eq!(Progress::decode(&progress.encode()), Some(progress));
+            }
         }
         assert_eq!(Progress::decode(b"idle"), None);
     }
@@ -412,11 +443,13 @@ mod tests {
     #[test]
     fn watermarks_match_their_samples() {
         let mut samples = vltava_samples::Samples::new("watermarks");
-        for idle in [None, Some(Idle { due: Timestamp(4), positions: vec![Offset(5)] })] {
-            let mut progress = Progress { upstream: (Timestamp(1), 2), read: 3, idle }.encode();
+        let idle = Idle { due: Timestamp(4), positions: vec![Offset(5)] };
+        for (idle, caught_up) in [(None, None), (Some(idle), None), (None, Some(Timestamp(6)))] {
+            let mut progress =
+                Progress { upstream: (Timestamp(1), 2), read: 3, idle, caught_up }.encode();
             samples.bytes(WATERMARK.escape_ascii(), &progress);
             assert!(!is_newer(&progress));
-            progress[0] += 1;
+            progress[0] = CAUGHT_UP_VERSION + 1;
             assert!(is_newer(&progress) && Progress::decode(&progress).is_none());
         }
         samples.check();

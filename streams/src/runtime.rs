@@ -42,6 +42,7 @@ mod executor;
 mod inputs;
 pub(crate) mod jobs;
 pub(crate) mod jumps;
+mod mailbox;
 #[cfg(test)]
 mod manual;
 mod output_topics;
@@ -61,6 +62,7 @@ pub(crate) mod stateful;
 pub(crate) mod status;
 pub(crate) mod store_request;
 mod table_repair;
+pub(crate) mod targets;
 mod task_manager;
 pub(crate) mod task_status;
 mod throttle;

@@ -58,6 +58,7 @@ mod reads;
 mod replica;
 mod restores;
 mod service;
+mod targets;
 mod throttled;
 mod timed;
 mod traffic;

@@ -519,7 +519,8 @@ impl StreamTask {
         let inputs = inputs.filter(|input| input.time != InputTime::LookedUp);
         let positions: Vec<_> = inputs.map(|input| input.position).collect();
         let read = positions.iter().fold(upstream.1, |sum, position| sum.wrapping_add(position.0));
-        Progress { upstream: *upstream, read, idle: Some(Idle { due: Timestamp(due), positions }) }
+        let idle = Some(Idle { due: Timestamp(due), positions });
+        Progress { upstream: *upstream, read, idle, caught_up: None }
     }
 
     /// Whether the writers of an input have processed everything up to `began`.

@@ -200,6 +200,12 @@ impl TestDriver {
         all
     }
 
+    /// How often the tasks have searched their stores since they started. Each write includes a search.
+    #[doc(hidden)]
+    pub fn searches(&self) -> u64 {
+        self.runner.tasks.values().map(|task| task.known().searches.get()).sum()
+    }
+
     /// The state store of the first task.
     #[cfg(test)]
     pub(crate) fn rows(&mut self) -> &mut crate::state::store::StateStore {

@@ -33,7 +33,7 @@ use crate::task::resources::paged::PAGE_ROWS;
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;
-use crate::topology::limits::Limits;
+use crate::topology::limits::{Limits, OnDeleted};
 use crate::topology::plan::{BuildError, Plan, PlanNode, Store};
 use crate::topology::sink::SinkNode;
 use crate::topology::stream::Stream;
@@ -42,11 +42,12 @@ use crate::topology::timing::Timing;
 pub(crate) mod explain;
 pub(crate) mod limits;
 pub(crate) mod operator;
-mod order;
+pub(crate) mod order;
 pub(crate) mod plan;
 pub(crate) mod sink;
 pub(crate) mod stream;
 pub(crate) mod timing;
+pub(crate) mod view;
 
 /// Defines a topology.
 ///
@@ -68,6 +69,7 @@ pub struct Topology {
     pub(crate) plan: Arc<Mutex<Plan>>,
     on_fault: OnFault,
     limits: Limits,
+    view: Option<view::OnError>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
     /// See [`Topology::renamed`].
@@ -85,11 +87,13 @@ pub struct Program {
     pub(crate) output_schemas: Vec<Arc<OutputSchema>>,
     pub(crate) on_fault: OnFault,
     pub(crate) limits: Limits,
+    pub(crate) view: Option<view::OnError>,
     pub(crate) inbox: InboxLimits,
     /// The rows at which a page of a weighted operator is full.
     pub(crate) page_rows: usize,
     rewrite: Option<Rewrite>,
     pub(crate) seal: Option<Seal>,
+    pub(crate) on_deleted: Option<OnDeleted>,
     is_at_least_once: bool,
     forgotten: BTreeSet<String>,
     has_state: bool,
@@ -175,6 +179,7 @@ impl Topology {
             plan,
             on_fault,
             limits: Limits::default(),
+            view: None,
             is_at_least_once: false,
             forgotten: BTreeSet::new(),
             new_name: None,
@@ -321,9 +326,11 @@ impl Topology {
             on_fault: self.on_fault.clone(),
             limits: self.limits,
             inbox: InboxLimits::DEFAULT,
+            view: self.view,
             page_rows: PAGE_ROWS,
             rewrite: plan.rewrite.take(),
             seal: plan.seal.take(),
+            on_deleted: plan.on_deleted.take(),
             is_at_least_once: self.is_at_least_once,
             forgotten: self.forgotten.clone(),
         })
@@ -650,6 +657,7 @@ impl Program {
         task.failures.rewrite.clone_from(&self.rewrite);
         task.failures.seal.clone_from(&self.seal);
         task.failures.state_bytes_max = self.limits.task_state_bytes;
+        task.failures.counted_in = self.view.map(|_| task.open_failing());
         task.paged.page_rows = self.page_rows;
         task.inboxes.pipeline.clone_from(&self.name);
         task.placement.nodes = self.by_key.clone();

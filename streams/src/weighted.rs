@@ -33,6 +33,7 @@ use crate::topology::operator::Function;
 use crate::topology::read_topic;
 use crate::topology::stream::BoxedStream;
 use changes::{write_change, write_part};
+pub(crate) use host::lasting_failures;
 use host::{Host, Input};
 use stateless::{Map, Shuffle};
 
@@ -122,6 +123,14 @@ impl Weighted {
         self.records.end(OperatorKind::Repartition, Some(&topic), Shuffle::new(&topic, route));
         let root = Root { formats: (Raw, Raw), delay_ms: 0 };
         Self::new(read_topic(&plan, &topic, root).named(name), Some(route))
+    }
+
+    /// Sets the number of partitions of the last shuffle. By default, it is that of the topics before it.
+    ///
+    /// # Panics
+    /// If the number is not positive.
+    pub fn partitions(self, partitions: i32) -> Self {
+        Self { records: self.records.partitions(partitions), ..self }
     }
 
     /// Declares that the changes are where a shuffle with this route would bring them.

@@ -268,6 +268,7 @@ fn only_listed_files_of_the_product_read_the_environment() {
         "streams/src/windows/zone.rs",
     ];
     let test_modules = [
+        "broker/access/src/freshness/tests.rs",
         "broker/cli/src/docs.rs",
         "broker/mirror/src/tests.rs",
         "protocol/schemas/src/tests.rs",

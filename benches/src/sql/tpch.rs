@@ -1,6 +1,6 @@
 //! The queries of TPC-H as maintained tables: what inserts cost, and what updates and deletes cost.
 
-mod source;
+pub(crate) mod source;
 
 use std::path::Path;
 use std::time::Duration;

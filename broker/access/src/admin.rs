@@ -34,19 +34,29 @@ impl Access {
         topics: Vec<NewTopic>,
         validate_only: bool,
     ) -> Vec<Result<CreatedTopic, ControlError>> {
-        let may = |access: &Self, topic: &NewTopic| {
-            access.check_creation(&topic.name)?;
-            for (key, value) in &topic.configs {
-                if let (TABLE, Some(text)) = (key.as_str(), value) {
-                    access.check_table_name(&topic.name, text)?;
-                }
-            }
-            access.check_placement(topic.follows_another())
-        };
+        let may = Self::check_new_topic;
         let create = async |it: Controller, topics| {
             it.create_topics(self.limited(), topics, validate_only).await
         };
         self.change_each(topics, validate_only, actions::create_topic, may, create).await
+    }
+
+    /// Creates the topic of a table that `DROP TABLE` will delete. Only `CREATE TABLE` may call this.
+    pub async fn create_table_topic(&self, topic: NewTopic) -> Result<(), ControlError> {
+        self.wait_for_audit_quota().await;
+        let change = self.begin(|| actions::create_topic(&topic).and("table", true));
+        let mut change = change.allowed_by(|access| access.check_new_topic(&topic))?;
+        change.commit(async |it| it.create_table(self.limited(), topic).await).await
+    }
+
+    fn check_new_topic(&self, topic: &NewTopic) -> Result<(), ErrorCode> {
+        self.check_creation(&topic.name)?;
+        for (key, value) in &topic.configs {
+            if let (TABLE, Some(text)) = (key.as_str(), value) {
+                self.check_table_name(&topic.name, text)?;
+            }
+        }
+        self.check_placement(topic.follows_another())
     }
 
     /// Creates topics automatically. It is not an error if a topic already exists. Instead of waiting for the

@@ -25,10 +25,11 @@ use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::security::Operation;
 use vltava_node::peers::hello::Purpose;
+use vltava_node::peers::messages::PartitionId;
 use vltava_node::peers::request::{PeerRequest, THIS_NODE};
 use vltava_node::router::{FailedAttempt, Retry};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{PartitionIndex, ProducerId, Sequence, Timestamp, TopicId};
+use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Sequence, Timestamp, TopicId};
 use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, TransactionResult};
@@ -150,7 +151,10 @@ impl TransactionalProducer<'_> {
             [(only, batches)] if batches.len() == 1 => {
                 let batch = build(&batches[0], &BatchFields::default(), self.access.clock().now());
                 let topic = self.access.topic(Operation::Write, only.id)?;
-                topic.append(only.partition, &batch, deadline).await.map(drop)
+                let offset = topic.append(only.partition, &batch, deadline).await?;
+                let end = offset + batches[0].len() as i64;
+                self.access.note_commit(&[((only.id, only.partition), end)]);
+                Ok(())
             }
             _ => self.commit_transaction(partitions, deadline).await,
         }
@@ -242,8 +246,9 @@ impl TransactionalProducer<'_> {
         let deadline = Instant::now() + PHASE_MAX;
         let ended = end.send(&node, &id, deadline).await;
         // Even if the abort has failed, this transaction can never be committed.
-        appended.map_err(|failure| NotCommitted { is_unknown: false, ..failure })?;
+        let ends = appended.map_err(|failure| NotCommitted { is_unknown: false, ..failure })?;
         ended?;
+        self.access.note_commit(&ends);
         // A repeated end waits for the markers, so that the caller can read its records. They are committed
         // even if this fails.
         in_use.is_complete = end.send(&node, &id, deadline).await.is_ok();
@@ -270,12 +275,13 @@ impl TransactionalProducer<'_> {
         Ok(())
     }
 
+    /// Returns the offset after the records in each partition.
     async fn append_in_transaction(
         &self,
         BegunTransaction { producer, started }: BegunTransaction,
         partitions: Vec<(TransactionPartition, Batches)>,
         deadline: Instant,
-    ) -> Result<(), NotCommitted> {
+    ) -> Result<Vec<(PartitionId, Offset)>, NotCommitted> {
         let first = BatchFields {
             attributes: BatchFields::default().attributes.with_transactional(),
             producer_id: producer.id,
@@ -291,19 +297,24 @@ impl TransactionalProducer<'_> {
             outcomes.push(tasks.spawn(async move {
                 let topic = access.topic(Operation::Write, id)?;
                 let mut fields = first;
+                let mut end = Offset::ZERO;
                 for records in batches {
                     let batch = build(&records, &fields, now);
-                    fields.base_sequence.0 += records.len() as i32;
+                    let count = records.len() as i32;
+                    fields.base_sequence.0 += count;
                     drop(records);
-                    topic.append_in(Some(started), partition, &batch, deadline).await?;
+                    let offset =
+                        topic.append_in(Some(started), partition, &batch, deadline).await?;
+                    end = offset + i64::from(count);
                 }
-                Ok::<(), NotCommitted>(())
+                Ok::<_, NotCommitted>(((id, partition), end))
             }));
         }
+        let mut ends = Vec::new();
         for outcome in outcomes {
-            outcome.await.map_err(|_| ErrorCode::UnknownServerError)??;
+            ends.push(outcome.await.map_err(|_| ErrorCode::UnknownServerError)??);
         }
-        Ok(())
+        Ok(ends)
     }
 }
 

@@ -15,6 +15,7 @@ use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::security::Operation;
 pub use vltava_node::peers::messages::Lag;
 use vltava_node::peers::messages::Lags;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use vltava_protocol::record::batch::TimestampType;
 use vltava_storage::log::{OFFSETS_SKIPPED, ReadError};
@@ -125,6 +126,10 @@ fn lag_here(
     // A client can commit any number.
     let offset = offset.max(Offset::ZERO);
     let mut lag = in_records(&view, offset, &partition.config(), now);
+    if !with_time {
+        let bytes = view.pieces_of_both_tiers(offset).map(|piece| piece.bytes).sum();
+        lag.bytes = Since::new(node.metadata.image().version, bytes);
+    }
     // Each request would otherwise block one more thread, and one more connection of another node.
     let with_time = with_time && !node.partitions.log_dir().health().is_blocked();
     let from = offset.max(view.log_start_offset);
@@ -164,6 +169,7 @@ fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timest
             (piece.records_between(offset, end_offset), expires_at - now.0)
         }),
         retention_ms: config.retention_ms,
+        bytes: Since::default(),
     }
 }
 

@@ -46,6 +46,7 @@ pub mod commit;
 pub mod dead_letters;
 pub mod expiry;
 pub mod find_offset;
+pub mod freshness;
 mod group;
 pub mod group_changes;
 pub mod handshakes;
@@ -142,6 +143,8 @@ impl Access {
         }
     }
 
+    /// Checks a permission on a topic. With `WRITE`, the topics of a materialized view are rejected like
+    /// internal ones, with `INVALID_TOPIC_EXCEPTION`.
     pub fn topic<'a>(
         &'a self,
         operation: Operation,
@@ -149,7 +152,11 @@ impl Access {
     ) -> Result<Topic<'a>, ErrorCode> {
         let key = topic.into();
         self.check(operation, Resource::Topic(key))?;
-        Ok(Topic { node: &self.node, caller: &self.caller, key })
+        let topic = Topic { node: &self.node, caller: &self.caller, key };
+        if operation == Operation::Write && !self.caller.is_system() && topic.belongs_to_view() {
+            return Err(ErrorCode::InvalidTopicException);
+        }
+        Ok(topic)
     }
 
     /// The newest metadata.
@@ -303,6 +310,15 @@ impl Topic<'_> {
             TopicKey::Id(id) => (image.topic_by_id(id), ErrorCode::UnknownTopicId),
         };
         topic.cloned().ok_or(unknown)
+    }
+
+    fn belongs_to_view(&self) -> bool {
+        let image = self.node.metadata.image();
+        let name = match self.key {
+            TopicKey::Name(name) => Some(name),
+            TopicKey::Id(id) => image.topic_by_id(id).map(|topic| topic.name.as_str()),
+        };
+        name.is_some_and(|name| image.view_owning(name).is_some())
     }
 
     /// The effective configuration.

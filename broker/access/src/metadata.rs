@@ -258,6 +258,11 @@ impl<'a> Metadata<'a> {
         self.image.topic(name).filter(|_| may)
     }
 
+    /// The materialized view whose rows or errors are in a topic that the caller may describe.
+    pub fn view_owning<'t>(&self, topic: &'t str) -> Option<&'t str> {
+        self.image.view_owning(topic).filter(|_| self.visible_topic(topic).is_some())
+    }
+
     /// Whether there is no topic of this name, and the caller may know that.
     pub fn is_missing(&self, name: &str) -> bool {
         self.image.topic(name).is_none()

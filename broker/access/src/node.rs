@@ -18,6 +18,7 @@ use vltava_security::oauth::IdentityProvider;
 use vltava_security::tls::TlsFiles;
 
 use crate::commit::Commits;
+use crate::freshness::Freshness;
 use crate::registry::RegistryRuntime;
 use crate::statements::EXTERNAL;
 use crate::validation::Validator;
@@ -35,6 +36,7 @@ pub struct Node {
     pub workers: Arc<Workers>,
     pub validator: Validator,
     pub commits: Commits,
+    pub freshness: Freshness,
     pub audit: Audit,
     pub guesses: Guesses,
     pub verdict: VerdictSource,
@@ -71,6 +73,12 @@ impl Node {
             {
                 *pipelines.entry((limit, owner.principal.name().into())).or_default() += used;
             }
+        }
+        for (_, view) in image.views.all() {
+            let owner = Caller::from_setting(&format!("{} ::", view.owner));
+            let Some(owner) = owner.filter(|it| self.policy.is_limited(it)) else { continue };
+            let used = pipelines.entry((Limit::PipelineBytes, owner.principal.name().into()));
+            *used.or_default() += view.bytes();
         }
         let mut usage = self.limits.usage();
         usage.extend(image.usage());

@@ -137,12 +137,12 @@ impl Metadata<'_> {
 
     /// Whether the caller may see the text and the owner of a statement.
     pub fn sees_text(&self, statement: &Statement) -> bool {
-        let Uses { reads, writes, prefix, .. } = &statement.uses;
+        let Uses { reads, writes, prefix, views, .. } = &statement.uses;
         let sees =
             |topic: &String| self.may(Operation::Describe, Resource::Topic((&**topic).into()));
         statement.owner_name() == self.caller().principal.to_string()
             || self.may(Operation::Describe, Resource::Cluster)
-            || reads.keys().chain(writes).all(sees)
+            || reads.keys().chain(writes).chain(views.keys()).all(sees)
                 && prefix.iter().all(|prefix| self.may_prefix(Operation::Describe, prefix))
     }
 }

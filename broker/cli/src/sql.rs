@@ -49,6 +49,9 @@ pub struct SqlArgs {
     /// Replace pipelines without asking.
     #[arg(long, short)]
     yes: bool,
+    /// Also rebuild and drop without asking if that destroys results which cannot be computed again.
+    #[arg(long)]
+    accept_loss: bool,
     /// File for the history of the prompt [default: `~/.vltava_sql_history`].
     #[arg(long, value_name = "FILE", env = "VLTAVA_SQL_HISTORY")]
     history: Option<PathBuf>,
@@ -136,6 +139,13 @@ impl CommonArgs {
     }
 }
 
+impl SqlArgs {
+    /// A request without its text.
+    fn request(&self) -> Request {
+        Request { accept_loss: self.accept_loss, ..self.common.request() }
+    }
+}
+
 fn read_file(path: &Path) -> Result<String, CommandError> {
     let text = std::fs::read_to_string(path);
     text.map_err(|error| CommandError::Io { what: path.display().to_string(), error })
@@ -151,7 +161,7 @@ pub async fn run(args: SqlArgs) -> Result<(), CommandError> {
     }
     let mut printer = Printer::new(common.json);
     for script in common.scripts()? {
-        execute(&common.admin, &script, common.request(), &mut printer, args.yes).await?;
+        execute(&common.admin, &script, args.request(), &mut printer, args.yes).await?;
     }
     printer.check_complete()
 }
@@ -165,7 +175,7 @@ async fn run_prompt(args: &SqlArgs) -> Result<(), CommandError> {
         let script = Script { name: None, sql };
         let mut printer = Printer::new(common.json);
         let done = tokio::select! {
-            done = execute(&common.admin, &script, common.request(), &mut printer, args.yes) => done,
+            done = execute(&common.admin, &script, args.request(), &mut printer, args.yes) => done,
             () = crate::consume::interrupted() => Err(CommandError::failed("interrupted")),
         };
         match done {
@@ -190,7 +200,8 @@ async fn dry_run(TryArgs { common, expect }: TryArgs) -> Result<(), CommandError
     printer.check_dry_run()
 }
 
-/// Runs all statements of a script. Before one replaces a pipeline, it prints what that changes, and asks.
+/// Runs all statements of a script. Before one replaces a pipeline or loses history, it prints what that
+/// changes, and asks.
 async fn execute(
     admin: &str,
     script: &Script,
@@ -199,6 +210,8 @@ async fn execute(
     is_confirmed: bool,
 ) -> Result<(), CommandError> {
     request.sql.clone_from(&script.sql);
+    // Nodes of release 1.1 reject this field, so it is sent only if a node asks for it.
+    let accepts_loss = std::mem::take(&mut request.accept_loss);
     loop {
         match response::read(admin, &request, &mut |line| printer.print(line)).await? {
             Ending::Done => return Ok(()),
@@ -210,10 +223,17 @@ async fn execute(
                 for change in &changes {
                     printer::note(change);
                 }
-                if !is_confirmed && !prompt::confirm("Replace it?")? {
+                request.accept_loss = confirmed.loses_history();
+                let (is_accepted, question, outcome, flag) = if request.accept_loss {
+                    (accepts_loss, "Accept this loss?", "not changed", "--accept-loss")
+                } else {
+                    (is_confirmed, "Replace it?", "not replaced", "--yes")
+                };
+                if !is_accepted && !prompt::confirm(question)? {
                     let was_asked = std::io::stdin().is_terminal();
-                    let help = if was_asked { "" } else { ": confirm it with --yes" };
-                    return Err(CommandError::Failed(format!("not replaced{help}")));
+                    let help =
+                        if was_asked { String::new() } else { format!(": confirm it with {flag}") };
+                    return Err(CommandError::Failed(format!("{outcome}{help}")));
                 }
                 request.confirmed = Some(confirmed);
             }

@@ -230,7 +230,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
             all.add("groups", || groups::group(group, commands));
         }
         for pipeline in &node.pipelines {
-            all.add("pipelines", || pipelines::pipeline(pipeline, commands));
+            all.add("pipelines", || pipelines::pipeline(pipeline, node, commands));
         }
     }
     for pipeline in &all.run("pipelines", |_| all_pipelines(nodes)).unwrap_or_default() {

@@ -38,6 +38,7 @@ pub mod security;
 pub mod statements;
 mod tiering;
 pub mod version;
+pub mod views;
 pub mod workers;
 
 pub use balance::{Balance, rebalance};
@@ -167,6 +168,7 @@ fn create_topic(
     tiering::check_settings(image, name, &overrides, config)?;
     Stored::of_topic(&overrides).check_finalized(image.version)?;
     follow::check_setting(image, name, &overrides)?;
+    views::check_topic(image, name, &overrides)?;
     let is_manual = !topic.assignments.is_empty();
     let mut placed =
         if is_manual { assigned(&image.brokers, topic)? } else { place(image, topic, config)? };
@@ -205,7 +207,7 @@ fn with_ids(image: &MetadataImage, placed: Vec<Vec<NodeId>>) -> Vec<Vec<(u64, i3
 fn fresh(image: &MetadataImage, new_id: &mut dyn FnMut() -> TopicId) -> TopicId {
     loop {
         let id = new_id();
-        if id != TopicId::ZERO && image.topic_by_id(id).is_none() {
+        if id != TopicId::ZERO && image.relation_name(id).is_none() {
             return id;
         }
     }
@@ -396,6 +398,7 @@ pub fn delete_topics(
         if found.name == SCHEMAS_TOPIC && !layers.follows_registry() {
             return Err(ControlError::RegistryLeads);
         }
+        views::check_unowned(image, &found.name)?;
         let record = MetadataRecord::TopicDeleted { id: found.id };
         Ok((Some(record), (found.name.clone(), found.id)))
     };

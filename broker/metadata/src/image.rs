@@ -21,12 +21,13 @@ use crate::config::broker::HostPort;
 use crate::config::layers::{Layers, Overrides};
 use crate::config::resource::{self, ResourceKind};
 use crate::config::settings::Settings;
-use crate::quotas::{QuotaEntity, QuotaValues, Quotas};
+use crate::quotas::Quotas;
 use crate::restore::{Phase, Restore};
-use crate::security::acl::{AclBinding, AclRules};
+use crate::security::acl::AclRules;
 use crate::security::credentials::{Secret, User};
 use crate::statements::{self, Statements};
 use crate::store_keys::StoreKeys;
+use crate::views::Views;
 use crate::workers::{self, Workers};
 
 /// The topic of committed offsets and group metadata.
@@ -35,6 +36,7 @@ pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 /// The topic of the schema registry.
 pub const SCHEMAS_TOPIC: &str = "_schemas";
 
+mod access;
 mod contradiction;
 mod floors;
 mod ids;
@@ -42,6 +44,7 @@ mod kind;
 mod losses;
 mod owners;
 mod placement;
+mod relations;
 mod tiering;
 
 pub use crate::security::acl::AUDIT_TOPIC;
@@ -274,6 +277,8 @@ pub struct MetadataImage {
     pub quotas: Arc<Quotas>,
     /// The SQL pipelines.
     pub statements: Arc<Statements>,
+    /// The plain views of SQL.
+    pub views: Arc<Views>,
     pub workers: Arc<Workers>,
     pub audit: Arc<Outbox>,
     /// After a restore: the URLs with remote segments that are not copied yet, the newest cluster first.
@@ -294,6 +299,8 @@ pub struct MetadataImage {
     pub(super) unknown_ids: Arc<Vec<Range<u64>>>,
     /// The topics whose added partitions do not begin at zero, each with its [floor](Self::floor).
     pub(super) floors: Arc<BTreeMap<TopicId, u16>>,
+    /// See [`Self::is_created_table`].
+    pub(super) created_tables: Arc<BTreeSet<TopicId>>,
     topics: ShardedMap<TopicName, Arc<TopicImage>>,
     ids: ShardedMap<TopicId, TopicName>,
     /// Topics with `.` or `_` in their names, by the name with `_` for both.
@@ -326,6 +333,7 @@ impl Default for MetadataImage {
             acls: Arc::default(),
             quotas: Arc::default(),
             statements: Arc::default(),
+            views: Arc::default(),
             workers: Arc::default(),
             audit: Arc::default(),
             sources: Arc::default(),
@@ -338,6 +346,7 @@ impl Default for MetadataImage {
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             floors: Arc::default(),
+            created_tables: Arc::default(),
             topics: ShardedMap::default(),
             ids: ShardedMap::default(),
             folded: ShardedMap::default(),
@@ -512,6 +521,9 @@ impl MetadataImage {
             MetadataRecord::Statement { name, state } => {
                 statements::apply(&mut self.statements, name, state.map(|state| *state));
             }
+            MetadataRecord::View { id, state } => self.set_view(id, *state)?,
+            MetadataRecord::ViewsDropped(dropped) => self.drop_views(&dropped),
+            MetadataRecord::TableCreated { id } => self.set_created_table(id)?,
             MetadataRecord::Worker { name, state } => {
                 workers::apply(&mut self.workers, name, state);
             }
@@ -592,35 +604,6 @@ impl MetadataImage {
 
     fn outbox(&mut self) -> &mut Outbox {
         Arc::make_mut(&mut self.audit)
-    }
-
-    fn change_acls(&mut self, removed: &[AclBinding], added: Vec<AclBinding>) {
-        let acls = Arc::make_mut(&mut self.acls);
-        for rule in removed {
-            acls.remove(rule);
-        }
-        for rule in added {
-            acls.insert(rule);
-        }
-    }
-
-    fn set_quotas(&mut self, entity: QuotaEntity, values: QuotaValues) {
-        if self.quotas.get(&entity) != Some(&values) {
-            Arc::make_mut(&mut self.quotas).set(entity, values);
-        }
-    }
-
-    /// Adds, changes or deletes a user. An unchanged one keeps its `Arc`, so that it does not look changed.
-    fn set_user(&mut self, name: String, user: User) {
-        if self.users.get(&name).is_some_and(|known| **known == user) {
-            return;
-        }
-        let users = Arc::make_mut(&mut self.users);
-        if user.credentials.is_empty() {
-            users.remove(&name);
-        } else {
-            users.insert(name, Arc::new(user));
-        }
     }
 
     fn set_controllers(&mut self, controllers: Controllers) {

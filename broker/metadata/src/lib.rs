@@ -27,6 +27,7 @@ mod snapshot;
 pub mod statements;
 pub mod store_keys;
 pub mod time;
+pub mod views;
 pub mod workers;
 
 pub use image::MetadataImage;

@@ -27,6 +27,7 @@ use crate::security::acl::AclBinding;
 use crate::security::credentials::{ScramCredential, Secret};
 use crate::statements::Statement;
 use crate::store_keys::StoreKeys;
+use crate::views::{DroppedViews, RelationId, View};
 use crate::workers::Worker;
 
 /// One change of the cluster's metadata.
@@ -155,6 +156,12 @@ pub enum MetadataRecord {
     Quota { entity: QuotaEntity, values: QuotaValues },
     /// The complete state of a SQL pipeline. Without one, it is gone.
     Statement { name: String, state: Option<Box<Statement>> },
+    /// The complete state of a plain view.
+    View { id: RelationId, state: Box<View> },
+    /// Drops views of both kinds. The deletions of their topics follow.
+    ViewsDropped(DroppedViews),
+    /// Follows the creation of a topic that [`DROP TABLE` deletes](super::MetadataImage::is_created_table).
+    TableCreated { id: TopicId },
     /// The complete state of a worker. Without one, it is deleted.
     Worker { name: String, state: Option<Worker> },
     /// The complete state of a restore. Without one, the restore is finished.
@@ -253,6 +260,12 @@ impl MetadataRecord {
     pub fn since(&self) -> ClusterVersion {
         let of_fields = match self {
             Self::Statement { name: _, state: Some(state) }
+                if state.dialect >= 3
+                    || !(state.uses.starts.is_empty() && state.uses.derived.is_empty()) =>
+            {
+                ClusterVersion::V7
+            }
+            Self::Statement { name: _, state: Some(state) }
                 if state.is_charged
                     || !(state.uses.tables.is_empty() && state.uses.samples.is_empty()) =>
             {
@@ -314,10 +327,28 @@ impl MetadataRecord {
             | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
             Self::Floor { id: _, floor: _ }
             | Self::Suspects { id: _, partition: _, suspects: _ }
+            | Self::View { id: _, state: _ }
+            | Self::ViewsDropped(_)
+            | Self::TableCreated { id: _ }
             | Self::StoreKeys(_) => ClusterVersion::V7,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };
         self.settings().map_or(of_fields, |settings| settings.since().max(of_fields))
+    }
+
+    /// Whether it must be in the batch that begins with `first` and ends just before it. A batch is committed
+    /// as a whole or not at all.
+    pub fn continues(&self, first: &Self) -> bool {
+        match (first, self) {
+            (_, Self::Audit { .. })
+            | (Self::Topic { .. }, Self::TableCreated { .. })
+            | (Self::ViewsDropped(_), Self::TopicDeleted { .. }) => true,
+            (
+                Self::Statement { state: Some(state), .. },
+                Self::Topic { .. } | Self::TopicConfig { .. },
+            ) => state.uses.is_view,
+            _ => false,
+        }
     }
 
     /// The settings in the record, if it is of a kind that has some.

@@ -24,7 +24,8 @@ impl MetadataImage {
         let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
         let others = others + self.audit.len() + self.quotas.len();
         let others = others + self.purging.len() + self.restart_epochs.len() + self.floors.len();
-        let others = others + self.suspects.len();
+        let others = others + self.suspects.len() + self.views.all().len();
+        let others = others + self.created_tables.len();
         let partitions = self.topics().flat_map(|topic| &topic.partitions);
         let bounds = partitions.filter(|partition| partition.extra_billions > 0).count();
         self.topic_count() + bounds + self.statements.len() + self.workers.len() + others
@@ -117,6 +118,7 @@ impl MetadataImage {
         let highest = self.highest_schema_id;
         let schema_ids = (highest > 0).then_some(MetadataRecord::SchemaIds { highest });
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
+        let last = last.chain(self.relation_records());
         let last = schema_ids.into_iter().chain(last).chain(self.owner_records()).chain(audit);
         let first = first.into_iter().chain(founded).chain(brokers).chain(upgraded);
         let urls = Vec::clone(&self.sources);

@@ -21,6 +21,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, RESULTS_PREFIX, TopicId};
 
+use crate::views::{ViewCopy, ViewResult};
+
 /// What separates the name of a pipeline from the number of its rebuild.
 pub const REBUILD_INFIX: &str = "--rebuild-";
 
@@ -77,6 +79,17 @@ pub struct Uses {
     /// over tables has them, because it can always be rebuilt. Since cluster version 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_layout: Option<(TopicId, usize)>,
+    /// Whether that table is a materialized view. It has the name of the statement, which owns it. Since
+    /// cluster version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_view: bool,
+    /// The columns and the key of that view. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<ViewResult>,
+    /// The plain views that it reads, also through other views, by the names that they had when it was
+    /// created. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub views: BTreeMap<String, ViewCopy>,
     /// It also writes to any topic whose name starts with this.
     pub prefix: Option<String>,
     pub secrets: BTreeSet<String>,
@@ -93,9 +106,33 @@ pub struct Uses {
     /// What it has learned from the records of its inputs, by their topics. Since cluster version 6.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub samples: BTreeMap<String, Sampled>,
+    /// The partitions of its operators over tables, as they were chosen when it was created. Since cluster
+    /// version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub width: Option<i32>,
+    /// The inputs that its plan treats as small, because they were then. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub small_tables: BTreeSet<String>,
     /// The timestamps of its results may be arbitrarily old. So outputs are created without a retention time,
     /// which would delete them at once.
     pub has_old_timestamps: bool,
+    /// Where the state of a statement whose result is a table began in each input. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub starts: BTreeMap<String, InputStart>,
+    /// The inputs that were the tables of other statements when it was created. Since cluster version 7.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub derived: BTreeSet<String>,
+}
+
+/// The first records of an input that a statement may have read.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InputStart {
+    pub id: TopicId,
+    /// By partition. Further partitions began at 0.
+    pub offsets: Vec<Offset>,
+    /// Whether the statement forgets the records of this topic if the topic is deleted.
+    pub follows_deletion: bool,
 }
 
 /// The names that the newest records of a topic had when a statement was created.
@@ -109,10 +146,13 @@ pub struct Sampled {
 }
 
 impl Uses {
-    /// The size of its declarations and samples.
+    /// The size of its declarations, samples, offsets and views.
     pub(crate) fn copied_bytes(&self) -> usize {
         let names = self.samples.values().flat_map(|it| it.fields.iter().chain(&it.key));
-        self.tables.values().chain(names).map(String::len).sum()
+        let views = self.views.values().map(ViewCopy::bytes);
+        let texts = self.tables.values().chain(names).map(String::len);
+        let offsets = self.starts.values().map(|it| size_of_val(&it.offsets[..]));
+        texts.chain(offsets).chain(views).chain(self.result.iter().map(ViewResult::bytes)).sum()
     }
 
     /// Whether the statement may write to a topic.

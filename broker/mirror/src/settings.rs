@@ -3,7 +3,9 @@
 
 use vltava_client::ClientError;
 use vltava_client::admin::{ConfigEntry, Resource};
-use vltava_metadata::config::topic::{PLACEMENT_FOLLOWS, ROWS, TABLE, topic_key};
+use vltava_metadata::config::topic::{
+    INDEX, INDEX_COLUMNS, PLACEMENT_FOLLOWS, ROWS, TABLE, topic_key,
+};
 
 use super::environment::Client;
 
@@ -78,7 +80,7 @@ impl Settings {
                     return None;
                 }
                 // Kafka would reject the topic.
-                ROWS | TABLE if is_outbound => return None,
+                INDEX | INDEX_COLUMNS | ROWS | TABLE if is_outbound => return None,
                 // All records would get new timestamps.
                 "message.timestamp.type" if is_outbound => "CreateTime".to_owned(),
                 // Kafka rejects records that are further ahead.

@@ -66,6 +66,7 @@ mod statements;
 mod suspects;
 pub mod unclean;
 mod version;
+mod views;
 mod workers;
 
 /// How long a change waits for the leaders of new partitions. After that, it succeeds without them.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use vltava_metadata::statements::{Fence, Phase, Statements};
 use vltava_node::background::leader_balance::LocalPipelines;
 use vltava_protocol::ids::{Offset, TopicName};
-use vltava_streams::{Pipeline, PipelineStatus};
+use vltava_streams::{Pipeline, PipelineStatus, PipelineWatch};
 
 use super::Pipelines;
 
@@ -108,6 +108,19 @@ impl Pipelines {
                 && known.is_some_and(|it| !it.is_stopping())
             || states.failures.contains_key(&fence.name)
             || state.is_restoring
+    }
+
+    /// The pipeline of this state of a statement, unless it is starting or stopping. The error is the reason
+    /// why it cannot run here.
+    pub fn of_statement(&self, fence: &Fence) -> Result<Option<Pipeline>, String> {
+        let state = self.state.lock();
+        let StatementStates { started, failures, .. } = &state.statements;
+        if let Some((_, reason)) = failures.get(&fence.name).filter(|it| it.0 == fence.revision) {
+            return Err(reason.clone());
+        }
+        let is_started = started.get(&fence.name) == Some(&fence.revision);
+        let known = state.known.get(&fence.name).filter(|it| is_started && !it.is_stopping());
+        Ok(known.and_then(PipelineWatch::upgrade))
     }
 
     /// The statements as this node runs them. `None` once it is shutting down.

@@ -8,8 +8,9 @@ use bytes::{BufMut, BytesMut};
 use pgwire::messages::data::{
     DataRow, FORMAT_CODE_BINARY, FORMAT_CODE_TEXT, FieldDescription, RowDescription,
 };
+use uuid::Uuid;
 use vltava_schemas::calendar::{self, DAY};
-use vltava_sql::{Cell, Column, ColumnType, SqlError, read_cells};
+use vltava_sql::{Cell, Column, ColumnType, SqlError, quoted_element, read_cells};
 
 pub(crate) use self::parameters::{arguments, parameter_type};
 use crate::messages::violation;
@@ -49,7 +50,7 @@ pub(crate) fn row_description(columns: &[Column], formats: &[i16]) -> RowDescrip
             | ColumnType::Double
             | ColumnType::Timestamp
             | ColumnType::TimestampTz => 8,
-            ColumnType::Interval => 16,
+            ColumnType::Interval | ColumnType::Uuid => 16,
             _ => -1,
         };
         // The name may come from a record, and a zero byte would end it.
@@ -68,18 +69,23 @@ pub(crate) fn data_row(
 ) -> Result<DataRow, SqlError> {
     let mut out = BytesMut::with_capacity(row.len() + 4 * columns.len());
     read_cells(row, columns, &mut |index, cell| {
-        out.put_i32(-1);
-        let Some(cell) = cell else { return };
-        let start = out.len();
-        if is_binary(formats, index) {
-            write_binary(cell, &mut out);
-        } else {
-            write_text(cell, &mut out).expect("the buffer grows");
-        }
-        let length = (out.len() - start) as i32;
-        out[start - 4..start].copy_from_slice(&length.to_be_bytes());
+        write_value(cell, is_binary(formats, index), &mut out);
     })?;
     Ok(DataRow::new(out, columns.len() as i16))
+}
+
+/// Writes a value after its length.
+fn write_value(cell: Option<Cell<'_>>, is_binary: bool, out: &mut BytesMut) {
+    out.put_i32(-1);
+    let Some(cell) = cell else { return };
+    let start = out.len();
+    if is_binary {
+        write_binary(cell, out);
+    } else {
+        write_text(cell, out).expect("the buffer grows");
+    }
+    let length = (out.len() - start) as i32;
+    out[start - 4..start].copy_from_slice(&length.to_be_bytes());
 }
 
 fn write_binary(cell: Cell<'_>, out: &mut BytesMut) {
@@ -103,6 +109,22 @@ fn write_binary(cell: Cell<'_>, out: &mut BytesMut) {
             out.put_u8(JSONB_VERSION);
             out.put_slice(text.as_bytes());
         }
+        Cell::Uuid(text) => {
+            out.put_slice(Uuid::try_parse(text).expect("the cell is checked").as_bytes());
+        }
+        Cell::Array(ty, elements) => {
+            let dimensions = i32::from(!elements.is_empty());
+            out.put_i32(dimensions);
+            out.put_i32(elements.iter().any(Option::is_none).into());
+            out.put_u32(ty.oid());
+            if dimensions > 0 {
+                out.put_i32(elements.len() as i32);
+                out.put_i32(1);
+            }
+            for element in elements {
+                write_value(*element, true, out);
+            }
+        }
     }
 }
 
@@ -119,7 +141,23 @@ fn write_text(cell: Cell<'_>, out: &mut BytesMut) -> fmt::Result {
         | Cell::Date(text, _)
         | Cell::Timestamp(text, _)
         | Cell::Interval { text, .. }
-        | Cell::Jsonb(text) => out.write_str(text),
+        | Cell::Jsonb(text)
+        | Cell::Uuid(text) => out.write_str(text),
+        Cell::Array(_, elements) => {
+            let mut text = BytesMut::new();
+            out.write_char('{')?;
+            for (at, element) in elements.iter().enumerate() {
+                out.write_str(if at > 0 { "," } else { "" })?;
+                let Some(element) = element else {
+                    out.write_str("NULL")?;
+                    continue;
+                };
+                text.clear();
+                write_text(*element, &mut text)?;
+                out.write_str(&quoted_element(&String::from_utf8_lossy(&text)))?;
+            }
+            out.write_char('}')
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use vltava_base::tasks::{WorkTime, spawn, spawn_blocking};
 use vltava_sql::ast::Statement;
 use vltava_sql::response::Line;
 use vltava_sql::{Argument, ColumnType, Span, SqlError, SqlState};
+use vltava_statements::SqlAccess;
 
 use super::capacity::{Activity, Capacity};
 use super::lookup::Reused;
@@ -31,6 +32,8 @@ pub struct Client {
     pub(super) quota: Arc<ClientQuota>,
     capacity: Capacity,
     front_end: FrontEnd,
+    /// The dialect of its next queries. With `None`, they follow the cluster's setting.
+    pub dialect: Option<u16>,
 }
 
 /// The lines of a running statement. Dropping it cancels the statement.
@@ -48,7 +51,7 @@ impl Client {
     pub fn new(access: Access, capacity: &Capacity, front_end: FrontEnd) -> Self {
         let quota = access.quota(front_end.client_id);
         let capacity = capacity.of_caller(&access);
-        Self { access, quota, capacity, front_end }
+        Self { access, quota, capacity, front_end, dialect: None }
     }
 
     /// Parses statements that are separated by semicolons.
@@ -90,10 +93,11 @@ impl Client {
         arguments: Vec<Argument>,
         options: &Options,
     ) -> Result<Response, SqlError> {
-        let lookup = prepared.lookup.lock().clone();
+        let dialect = SqlAccess(&self.access).dialect_of(&prepared.statement, self.dialect)?;
+        let lookup = prepared.lookup.lock().clone().filter(|_| prepared.dialect == Some(dialect));
         let mut must_scan = None;
         if let Some(lookup) = lookup {
-            match lookup.execute(&self.access, &self.quota, &arguments).await {
+            match lookup.execute(&self.access, &self.quota, &arguments, options.tolerance).await {
                 Some(Reused::Done(lines, memory)) => {
                     return Ok(Response {
                         ready: lines.into_iter(),
@@ -169,7 +173,10 @@ impl Client {
     }
 
     fn session(&self) -> (Session, mpsc::Receiver<Vec<Line>>) {
-        Session::new(self.access.clone(), self.capacity.clone(), self.front_end.clone())
+        let (mut session, lines) =
+            Session::new(self.access.clone(), self.capacity.clone(), self.front_end.clone());
+        session.dialect = self.dialect;
+        (session, lines)
     }
 
     async fn reserve_thread(&self) -> Result<Reservation, SqlError> {
@@ -194,6 +201,19 @@ impl Response {
             self.ready = chunk.into_iter();
         }
         self.ready.next()
+    }
+
+    /// Cancels the statement, and waits until it has undone its changes. Returns its last line if it has
+    /// ended by itself, or could not undo them.
+    pub async fn cancel(mut self) -> Option<Line> {
+        let mut last = self.ready.next_back();
+        if let Some(chunks) = &mut self.chunks {
+            chunks.close();
+            while let Some(mut chunk) = chunks.recv().await {
+                last = chunk.pop().or(last);
+            }
+        }
+        last.filter(|line| matches!(line, Line::End {} | Line::Error(_)))
     }
 }
 

@@ -15,9 +15,10 @@ use vltava_client::StartOffset;
 use vltava_findings::text::plain_list;
 use vltava_metadata::security::Operation;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
+use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp, TopicId};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::plain::lost_offsets;
+use vltava_sql::SqlState;
 use vltava_sql::response::Line;
 use vltava_streams::weighted::planted;
 
@@ -49,6 +50,8 @@ pub(super) struct Cursor {
     pub(super) held: Vec<HeldRange>,
     /// Whether it reads beyond the last stable offsets.
     reads_held: bool,
+    /// Whether it fails if compaction passes its end, and so may have removed a row that it has not read.
+    pub(super) needs_all_rows: bool,
 }
 
 /// What is left to read of a partition.
@@ -59,6 +62,8 @@ struct Range {
     has_read: bool,
     /// Whether `next` was found by its time, and nothing has been read since.
     is_found: bool,
+    /// Whether it has read a batch that compaction may have written.
+    has_read_compacted: bool,
 }
 
 /// Whole batches. The first may begin before `from`.
@@ -111,7 +116,16 @@ impl Cursor {
         let name = name.to_owned();
         let id = image.id;
         let timeout = UNAVAILABLE_MAX;
-        Ok(Self { name, id, ranges, timeout, is_sample: false, held: Vec::new(), reads_held: true })
+        Ok(Self {
+            name,
+            id,
+            ranges,
+            timeout,
+            is_sample: false,
+            held: Vec::new(),
+            reads_held: true,
+            needs_all_rows: false,
+        })
     }
 
     fn new(
@@ -127,8 +141,16 @@ impl Cursor {
         let id = image.id;
         let ranges = Vec::new();
         let held = Vec::new();
-        let mut cursor =
-            Self { name, id, ranges, timeout, is_sample: false, held, reads_held: false };
+        let mut cursor = Self {
+            name,
+            id,
+            ranges,
+            timeout,
+            is_sample: false,
+            held,
+            reads_held: false,
+            needs_all_rows: false,
+        };
         for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
             let FoundOffset { offset: end, high_watermark } =
                 cursor
@@ -188,6 +210,9 @@ impl Cursor {
         loop {
             let range = self.ranges[partition as usize];
             if range.next >= range.end {
+                if self.needs_all_rows && range.has_read_compacted {
+                    self.check_not_overtaken(session, partition, range.end)?;
+                }
                 return Ok(None);
             }
             let read = self.read(session, partition, range)?;
@@ -195,6 +220,21 @@ impl Cursor {
                 return Ok(Some(batches));
             }
         }
+    }
+
+    /// Compaction removes a record once it has passed a later one with its key, which may be after `end`.
+    fn check_not_overtaken(
+        &self,
+        session: &Session,
+        partition: i32,
+        end: Offset,
+    ) -> Result<(), Stop> {
+        if !starts_compacted(&self.read(session, partition, Range::new(end, end))?) {
+            return Ok(());
+        }
+        let message =
+            format!("{} was compacted while it was read, so rows may be missing", self.name);
+        Err(Stop::failed_with(SqlState::SerializationFailure, message, "run the statement again"))
     }
 
     /// At the end of a partition: moves that end to the current one, and returns the first new batches.
@@ -283,7 +323,7 @@ impl Cursor {
 
 impl Range {
     fn new(next: Offset, end: Offset) -> Self {
-        Self { next, end, has_read: false, is_found: false }
+        Self { next, end, has_read: false, is_found: false, has_read_compacted: false }
     }
 
     /// Moves past the first batches of a read, and returns them.
@@ -317,6 +357,7 @@ impl Range {
             }
             self.next = header.end_offset();
             self.has_read = true;
+            self.has_read_compacted |= header.producer_id == ProducerId::NONE;
             if bytes >= bytes_max {
                 break;
             }
@@ -327,6 +368,13 @@ impl Range {
     fn len(&self) -> u64 {
         (self.end.0 - self.next.0).max(0) as u64
     }
+}
+
+/// Whether the first batch of a read of a materialized view is compacted. Its tasks write with producer ids,
+/// and compaction removes those.
+fn starts_compacted(read: &RecordsRead) -> bool {
+    let first = read.batches.first().and_then(|batch| BatchHeader::parse(batch).ok());
+    first.is_some_and(|header| header.producer_id == ProducerId::NONE)
 }
 
 /// Consecutive batches of a read in one piece. They are copied only if they are not in one piece already, or

@@ -10,7 +10,8 @@ use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
 use vltava_sql::{
-    Catalog, DIALECT, DatabaseTable, Declaration, Plan, Sample, Shape, StatementOrigin, TopicInfo,
+    Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
+    TopicSize, View,
 };
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
@@ -28,9 +29,11 @@ pub(super) struct Topics {
     bytes: usize,
     /// The declarations of a dry run, by their topics.
     tables: BTreeMap<String, Declaration>,
+    /// The plain views of a dry run.
+    pub(super) views: BTreeMap<String, View>,
     /// The columns of the index that `CREATE INDEX` is checking. Its query reads no other table.
     pub(super) to_index: Option<Vec<String>>,
-    /// The dialect of the statement that is being bound. A query always has the newest.
+    /// The dialect of the statement that is being bound.
     pub(super) dialect: u16,
     /// The topics whose samples the current statement has asked for, and those that were found.
     pub(super) wanted: RefCell<BTreeSet<String>>,
@@ -38,6 +41,8 @@ pub(super) struct Topics {
     /// The same for the types of their fields.
     pub(super) wanted_shapes: RefCell<BTreeSet<String>>,
     pub(super) shapes: BTreeMap<String, Shape>,
+    /// Whether the types in records count. They do not for the columns of a view.
+    pub(super) has_shapes: bool,
     /// Those of the client's connection.
     pub(super) settings: Arc<BTreeMap<String, String>>,
 }
@@ -57,11 +62,13 @@ impl Topics {
         let (results, tables, wanted, samples, wanted_shapes, shapes, settings) =
             Default::default();
         Self {
+            dialect: cluster.origin().dialect,
             cluster,
             results,
             bytes: 0,
+            views: BTreeMap::new(),
+            has_shapes: true,
             to_index: None,
-            dialect: DIALECT,
             tables,
             wanted,
             samples,
@@ -98,6 +105,11 @@ impl Topics {
             results.lacks_rows |= lacks_rows;
             results.rows.extend(row.filter(|_| !lacks_rows).cloned());
         }
+        if let Some(table) = plan.declaration()
+            && self.declaration(&table.topic).is_ok_and(|old| old.is_none_or(|it| it.is_derived()))
+        {
+            self.tables.insert(table.topic.clone(), table.clone());
+        }
         self.results.values_mut().for_each(|results| results.rows.sort_by_key(|row| row.time));
     }
 
@@ -118,6 +130,11 @@ impl Topics {
             results.rows.extend(rows);
         }
         true
+    }
+
+    /// Whether a query gets the records of this name from a dry run or the catalog, and not from a topic.
+    pub(super) fn is_computed(&self, topic: &str) -> bool {
+        vltava_sql::is_catalog_topic(topic) || self.results.contains_key(topic)
     }
 
     /// The records that a dry run has made for a topic; `None` if it has not written that topic.
@@ -159,6 +176,10 @@ impl Catalog for Topics {
         columns.filter(|_| !self.results.contains_key(topic))
     }
 
+    fn is_compacted(&self, topic: &str) -> bool {
+        !self.results.contains_key(topic) && self.cluster.is_compacted(topic)
+    }
+
     fn report_missing(&self, topic: &str) {
         self.cluster.report_missing(topic);
     }
@@ -189,6 +210,20 @@ impl Catalog for Topics {
         own.or_else(|| self.cluster.declaration_text(topic))
     }
 
+    fn view(&self, name: &str) -> Result<Option<View>, SqlError> {
+        self.views.get(name).map_or_else(|| self.cluster.view(name), |view| Ok(Some(view.clone())))
+    }
+
+    fn view_names(&self) -> Vec<String> {
+        let mut names = self.cluster.view_names();
+        names.retain(|name| !self.views.contains_key(name));
+        names.into_iter().chain(self.views.keys().cloned()).collect()
+    }
+
+    fn view_owning(&self, topic: &str) -> Option<String> {
+        self.cluster.view_owning(topic)
+    }
+
     fn setting(&self, name: &str) -> Option<String> {
         self.settings.get(name).cloned()
     }
@@ -199,6 +234,9 @@ impl Catalog for Topics {
     }
 
     fn shape(&self, topic: &str) -> Option<Shape> {
+        if !self.has_shapes {
+            return None;
+        }
         let shape = self.shapes.get(topic).cloned();
         self.wanted_shapes.borrow_mut().extend(shape.is_none().then(|| topic.to_owned()));
         shape
@@ -206,6 +244,10 @@ impl Catalog for Topics {
 
     fn origin(&self) -> StatementOrigin {
         StatementOrigin { dialect: self.dialect, ..StatementOrigin::NEW }
+    }
+
+    fn size(&self, topic: &str) -> Option<TopicSize> {
+        self.cluster.size(topic)
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

@@ -29,6 +29,7 @@ pub use vltava_streams::weighted::planted;
 pub use self::capacity::Capacity;
 pub use self::client::{Client, Response};
 use self::session::Session;
+pub use self::statements::fresh::{parse_staleness, parse_time};
 pub use self::statements::prepared::{Options, Prepared};
 pub use self::writes::Writes;
 

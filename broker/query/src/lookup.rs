@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use vltava_access::Access;
+use vltava_access::freshness::Tolerance;
 use vltava_access::look_up::{Found, Keys, LookupError};
 use vltava_base::limits::quotas::ClientQuota;
 use vltava_base::resources::{Reservation, Use};
@@ -75,6 +77,7 @@ impl Reusable {
         access: &Access,
         quota: &ClientQuota,
         arguments: &[Argument],
+        tolerance: Tolerance,
     ) -> Option<Reused> {
         if !self.is_current(access) {
             return None;
@@ -82,6 +85,10 @@ impl Reusable {
         let lookup = &self.lookup;
         let topic = &self.lookup.topic;
         let LookupKeys { exact, prefixes } = lookup.keys(arguments)?;
+        let warnings = match access.await_fresh(&[topic], tolerance).await {
+            Ok(warnings) => warnings,
+            Err(error) => return Some(Reused::Failed(error)),
+        };
         let found = match access.lookup(topic, &Keys { exact, prefixes }, quota).find().await {
             Ok(found) => found,
             Err(LookupError::MustScan(reason)) => return Some(Reused::MustScan(reason)),
@@ -101,6 +108,7 @@ impl Reusable {
         let memory =
             access.memory(Use::SqlSessions).try_reserve(rows.iter().map(size).sum()).ok()?;
         let mut lines = lines_of(rows, &found);
+        lines.extend(warnings.into_iter().map(Line::Warning));
         lines.extend(warning(topic, &found).into_iter().chain([Line::End {}]));
         Some(Reused::Done(lines, memory))
     }
@@ -111,7 +119,14 @@ pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, 
     let mut tables = FoundTables::new();
     let mut room = session.query_bytes() / FOUND_PER_QUERY;
     for Input { topic, span, .. } in plan.reads.iter().filter(|input| input.is_table) {
-        let Some(keys) = session.prepare(|| plan.lookup_keys(topic))? else { continue };
+        let keys = session.prepare(|| plan.lookup_keys(topic))?;
+        // The index of a materialized view has its rows without their history.
+        let is_scan = keys.is_none();
+        let is_view = session.access().metadata().view_owning(topic) == Some(topic);
+        let all = || Ok(LookupKeys { exact: Vec::new(), prefixes: vec![Bytes::new()] });
+        let Some(keys) = keys.or_else(|| (is_view && plan.reads_only_rows(topic)).then(all)) else {
+            continue;
+        };
         session.begin_reading(topic, *span)?;
         let found = match session.must_scan.take().map_or(keys, Err) {
             Ok(LookupKeys { exact, prefixes }) => {
@@ -128,6 +143,7 @@ pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, 
                 tables.insert(topic.clone(), found);
                 continue;
             }
+            Ok(_) | Err(LookupError::MustScan(_)) if is_scan => continue,
             Ok(_) => "the records do not fit into its memory".to_owned(),
             Err(LookupError::MustScan(reason)) => reason,
             Err(LookupError::Failed(code)) => return Err(failed(topic, code).into()),

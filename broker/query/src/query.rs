@@ -115,11 +115,13 @@ impl Query {
             let named = plan.reads.iter().find(|input| input.topic == source.topic);
             session
                 .begin_reading(&source.topic, named.map(|input| input.span).unwrap_or_default())?;
-            let cursor = match (plan.since(&source.topic), last) {
+            let mut cursor = match (plan.since(&source.topic), last) {
                 (Some(time), None) => Cursor::open_since(session, &source.topic, time),
                 _ => Cursor::open(session, &source.topic, last.filter(|_| !source.is_table)),
             }?;
             cursor.check_partitions(session, source.partitions)?;
+            let owner = session.access().metadata().view_owning(&source.topic);
+            cursor.needs_all_rows = source.is_table && !is_stream && owner == Some(&source.topic);
             inputs.push(Input::Topic(cursor));
         }
         Ok(Self {

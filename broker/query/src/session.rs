@@ -112,6 +112,8 @@ pub(super) struct Session {
     has_reported_quota: bool,
     /// Why the lookup of its statement has already given way to a scan.
     pub(super) must_scan: Option<String>,
+    /// The value of `vltava.dialect`. `None` stands for the cluster's.
+    pub(super) dialect: Option<u16>,
 }
 
 impl Session {
@@ -129,6 +131,7 @@ impl Session {
             quota: access.quota(front_end.client_id),
             has_reported_quota: false,
             must_scan: None,
+            dialect: None,
             access,
             runtime,
             capacity,

@@ -1,26 +1,30 @@
 //! Runs the statements of a request, one after the other.
 
+mod confirmation;
+pub(super) mod fresh;
 mod index;
+mod lists;
 pub(super) mod prepared;
+mod views;
 pub(super) mod write;
 
 use std::collections::BTreeSet;
 
 use serde::Serialize;
 use serde_json::value::to_raw_value;
+use vltava_access::freshness::Tolerance;
 use vltava_access::visible::is_protected;
 use vltava_findings::text::{self, plural};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ids::Offset;
-use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement, TableName};
-use vltava_sql::response::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
+use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, RenameView, Statement, TableName};
+use vltava_sql::response::{Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
-use vltava_sql::{
-    Catalog, DIALECT, Declaration, FIRST_DIALECT, Input, Plan, Span, SqlError, SqlState,
-};
+use vltava_sql::{Catalog, Declaration, FIRST_DIALECT, Input, Plan, Span, SqlError, SqlState};
 use vltava_statements::{Created, StatementError};
 use vltava_streams::{PipelineReport, PipelineStatus};
 
+use self::fresh::settings_of_request;
 use self::prepared::Execution;
 use super::cursor::Cursor;
 use super::dry_run::Topics;
@@ -37,14 +41,20 @@ struct Runner<'a> {
     topics: Topics,
     /// `None` unless it executes a prepared statement.
     execution: Option<Execution<'a>>,
+    tolerance: Tolerance,
 }
 
 /// Returns the last line of the response. No statement runs unless all can be parsed.
 pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop> {
     let statements = session.prepare(|| vltava_sql::parse(&request.sql))??;
-    if statements.iter().any(|it| matches!(it, Statement::Session(_))) {
+    let is_session = |it: &Statement| matches!(it, Statement::Session(_));
+    // A setting lasts only for its request, so it would have no effect as the last statement.
+    if statements.iter().any(|it| is_session(it) && settings_of_request(it).is_none())
+        || statements.last().is_some_and(is_session)
+    {
         return Err(needs_connection());
     }
+    confirmation::check_loss_is_accepted(request)?;
     let first = request.confirmed.as_ref().map_or(0, |confirmed| confirmed.statement);
     if first > 0 && first >= statements.len() {
         return Err(Stop::failed(
@@ -53,8 +63,12 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
         ));
     }
     let mut runner = Runner::new(session, request);
-    for (index, statement) in statements.iter().enumerate().skip(first) {
-        if let Some(last) = runner.run(index, statement)? {
+    for (index, statement) in statements.iter().enumerate() {
+        if let Some(values) = settings_of_request(statement) {
+            runner.set(values)?;
+        } else if index >= first
+            && let Some(last) = runner.run(index, statement)?
+        {
             return Ok(last);
         }
         runner.session.flush()?;
@@ -64,31 +78,36 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
 
 impl<'a> Runner<'a> {
     fn new(session: &'a mut Session, request: &'a Request) -> Self {
-        Self { topics: Topics::new(session.sql().sql_catalog()), session, request, execution: None }
+        let topics = Topics::new(session.sql().sql_catalog());
+        Self { topics, session, request, execution: None, tolerance: Tolerance::default() }
     }
 
     /// Returns a line if the response ends with it.
     fn run(&mut self, index: usize, statement: &Statement) -> Result<Option<Line>, Stop> {
         self.topics.shapes.clear();
+        self.select_dialect(statement)?;
         match statement {
             Statement::Select { query, emit_changes } => self.select(query, *emit_changes),
             Statement::Explain(statement) => self.explain(statement),
             Statement::Describe(topic) => self.describe(topic),
             Statement::Session(_) => Err(needs_connection()),
+            Statement::Flush(names) => self.flush(names),
+            Statement::Refresh(name) => self.refresh(name),
             Statement::ShowTopics => self.show_topics(),
+            Statement::ShowCreate(kind, name) => self.show_create(*kind, name),
             Statement::ShowPipelines => self.show_pipelines(),
             Statement::CreatePipeline(create) if self.request.dry_run => self.try_pipeline(create),
             Statement::CreateTable(create) if self.request.dry_run => {
                 let mut create = CreateTable::clone(create);
                 create.name = vltava_sql::without_schema(&create.name, &self.topics)?.into();
-                self.topics.declare(Declaration::new(&create)?);
+                self.topics.declare(Declaration::in_dialect(&create, &self.topics)?);
                 self.say(format!(
                     "{} is declared for this dry run",
                     text::excerpt(&create.name.text)
                 ))
             }
             Statement::DropPipeline { name: Name { text, .. }, .. }
-            | Statement::DropTable { name: TableName { text, .. }, .. }
+            | Statement::RenameView(RenameView { name: TableName { text, .. }, .. })
             | Statement::CreateIndex { table: TableName { text, .. }, .. }
             | Statement::DropIndex { table: TableName { text, .. }, .. }
             | Statement::PausePipeline(Name { text, .. })
@@ -97,21 +116,40 @@ impl<'a> Runner<'a> {
             {
                 self.say(format!("{} is not changed in a dry run", text::excerpt(text)))
             }
+            Statement::Drop(drop) if self.request.dry_run => {
+                drop.names.iter().try_for_each(|name| {
+                    self.say(format!("{} is not changed in a dry run", text::excerpt(&name.text)))
+                })
+            }
+            Statement::CreateView(create) if self.request.dry_run => self.try_view(create),
             Statement::Insert(_) | Statement::Delete(_) if self.request.dry_run => {
                 self.try_write(statement)
             }
             _ if !is_protected(self.session.access()) => Err(unprotected()),
             Statement::Insert(_) | Statement::Delete(_) => self.write(statement),
             Statement::CreatePipeline(create) => return self.create(index, create),
-            Statement::DropPipeline { name, if_exists } => self.drop_pipeline(name, *if_exists),
+            Statement::DropPipeline { name, if_exists } => {
+                if let Some(question) = self.confirm_drop(index, &[&name.text])? {
+                    return Ok(Some(question));
+                }
+                self.drop_pipeline(name, *if_exists)
+            }
             Statement::CreateTable(create) => self.create_table(create),
-            Statement::DropTable { name, if_exists } => self.drop_table(name, *if_exists),
+            Statement::CreateView(create) => self.create_view(create),
+            Statement::RenameView(rename) => self.rename_view(rename),
+            Statement::Drop(drop) => return self.drop_relations(index, drop),
             Statement::CreateIndex { table, columns } => self.create_index(table, columns),
             Statement::DropIndex { table, if_exists } => self.drop_index(table, *if_exists),
             Statement::PausePipeline(name) => self.set_paused(name, true),
             Statement::ResumePipeline(name) => self.set_paused(name, false),
         }?;
         Ok(None)
+    }
+
+    /// Chooses the dialect in which a statement is bound.
+    fn select_dialect(&mut self, statement: &Statement) -> Result<(), Stop> {
+        self.topics.dialect = self.session.sql().dialect_of(statement, self.session.dialect)?;
+        Ok(())
     }
 
     fn say(&mut self, message: String) -> Result<(), Stop> {
@@ -199,9 +237,9 @@ impl<'a> Runner<'a> {
         // The first dialect would accept these, but release 1.0 has neither.
         let is_new = |plan: &Plan| plan.names_types().is_some() || !plan.tables().is_empty();
         if !plan.as_ref().is_ok_and(is_new) {
-            self.topics.dialect = FIRST_DIALECT;
+            let selected = std::mem::replace(&mut self.topics.dialect, FIRST_DIALECT);
             let first = self.try_bind(&|topics| Plan::of_pipeline(create, topics));
-            self.topics.dialect = DIALECT;
+            self.topics.dialect = selected;
             if let Ok(first) = first?
                 && !is_new(&first)
             {
@@ -239,6 +277,7 @@ impl<'a> Runner<'a> {
     fn select(&mut self, query: &ast::Query, emit_changes: bool) -> Result<(), Stop> {
         let plan = self.bind_query(query, emit_changes)?;
         self.check_calls(&plan)?;
+        self.await_fresh(&plan)?;
         let (mode, last) = match self.request.last {
             last if self.request.dry_run => (Mode::Try, last),
             last if emit_changes => (Mode::Changes, last.or(Some(0))),
@@ -263,6 +302,7 @@ impl<'a> Runner<'a> {
         let plan = self.bind_pipeline(create)?;
         let rows_max = self.rows_max(ROWS_DEFAULT);
         self.check_calls(&plan)?;
+        self.await_fresh(&plan)?;
         let query = Query::start(
             self.session,
             &self.topics,
@@ -302,7 +342,12 @@ impl<'a> Runner<'a> {
         }
         let invalid =
             |reason| SqlError::new(topic.span, reason, "DROP TABLE removes a declaration");
-        let name = vltava_sql::without_schema(topic, &self.topics)?.text;
+        let name = vltava_sql::existing_name(topic, &self.topics)?.text;
+        if let Some(view) =
+            self.topics.view(&name).map_err(|it| SqlError { span: topic.span, ..it })?
+        {
+            return self.describe_view(&view);
+        }
         let table = self.topics.declaration(&name).map_err(invalid)?;
         let text = table.as_ref().map_or(name, |table| table.topic.clone());
         let topic = &Name { text, span: topic.span };
@@ -380,59 +425,6 @@ impl<'a> Runner<'a> {
         Ok((describer, is_sample))
     }
 
-    fn show_topics(&mut self) -> Result<(), Stop> {
-        #[derive(Serialize)]
-        struct Listed<'a> {
-            topic: &'a str,
-            partitions: i32,
-            kind: &'static str,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            declared_as: Option<String>,
-        }
-        let listed = |topic: &String| {
-            let info = self.topics.topic(topic)?;
-            let declared_as = self.topics.cluster.declared_name(topic);
-            let kind = if info.is_table || declared_as.is_some() { "table" } else { "stream" };
-            Some(row(&Listed { topic, partitions: info.partitions, kind, declared_as }))
-        };
-        let rows = self.session.prepare(|| {
-            let mut names = self.topics.topic_names();
-            names.sort_unstable();
-            names.iter().filter_map(listed).collect()
-        })?;
-        self.send_rows(rows, Summary::default())
-    }
-
-    fn show_pipelines(&mut self) -> Result<(), Stop> {
-        #[derive(Serialize)]
-        struct Listed<'a> {
-            pipeline: &'a str,
-            state: &'a str,
-            lag: Option<i64>,
-            /// None for a pipeline in Rust.
-            owner: Option<&'a str>,
-            reason: Option<String>,
-        }
-        let rows = self.reports(None)?.into_iter().map(|PipelineReport { status, .. }| {
-            let stopped = status.tasks.iter().find_map(|task| task.stopped.clone());
-            let waits = status.tasks.iter().find_map(|task| task.waits.as_ref());
-            let waits = waits.filter(|_| status.state == "waiting").map(ToString::to_string);
-            let error = status.tasks.iter().find_map(|task| task.error.clone());
-            let warning = status.statement.as_ref().and_then(|it| it.warnings.first().cloned());
-            let lag: i64 = status.tasks.iter().map(|task| task.lag).sum();
-            // A stopped task may have read records whose results it cannot write.
-            let is_lag_known = !status.is_lag_unknown() && (lag > 0 || stopped.is_none());
-            row(&Listed {
-                pipeline: &status.name,
-                state: &status.state,
-                lag: is_lag_known.then_some(lag),
-                owner: status.statement.as_ref().map(|statement| statement.owner.as_str()),
-                reason: status.reason.clone().or(stopped).or(error).or(waits).or(warning),
-            })
-        });
-        self.send_rows(rows.collect(), Summary::default())
-    }
-
     /// The pipelines that the caller may describe. Warns of nodes that do not respond.
     fn reports(&mut self, name: Option<String>) -> Result<Vec<PipelineReport>, Stop> {
         let (reports, unanswered) = self.session.reports(name)?;
@@ -453,18 +445,36 @@ impl<'a> Runner<'a> {
     }
 
     fn create(&mut self, index: usize, create: &CreatePipeline) -> Result<Option<Line>, Stop> {
-        let confirmed = self.request.confirmed.as_ref().filter(|it| it.statement == index);
-        let token = confirmed.map(|confirmed| confirmed.token.as_str());
+        let token = self.token(index);
         // This reads the samples. The node reports and audits an error in the statement.
         let plan = self.try_bind(&|topics| Plan::of_pipeline(create, topics))?;
         let earlier_rows = plan.as_ref().ok().and_then(|plan| self.earlier_rows(create, plan));
         let command = self.session.sql().create_statement(create, &self.topics.samples, token);
         let created = self.session.complete(command)??;
+        let stored = match &created {
+            Created::Done { fence, .. } if create.view.is_some() => Some(fence.clone()),
+            _ => None,
+        };
+        let reported = self.report_creation(index, create, plan, earlier_rows, created);
+        match (reported, stored) {
+            (Err(stop), Some(fence)) => Err(self.abandon_view(create, &fence, stop)),
+            (reported, _) => reported,
+        }
+    }
+
+    fn report_creation(
+        &mut self,
+        index: usize,
+        create: &CreatePipeline,
+        plan: Result<Plan, SqlError>,
+        earlier_rows: Option<String>,
+        created: Created,
+    ) -> Result<Option<Line>, Stop> {
         // A replacement has had its warnings with its preview. The check is only advice, and may fail.
-        if let Ok(plan) = &plan
-            && !matches!(created, Created::Done { replaces: true, .. })
+        if let Ok(plan) = plan
+            && !matches!(created, Created::Done { replaces: true, .. } | Created::Exists)
         {
-            let warnings = match self.check_fields(plan) {
+            let warnings = match self.check_fields(&plan) {
                 Err(Stop::Failed(SqlError { message, .. })) => {
                     vec![format!("the fields were not checked: {message}")]
                 }
@@ -476,11 +486,14 @@ impl<'a> Runner<'a> {
             self.session.flush()?;
         }
         match created {
-            Created::Preview(preview) => {
-                let confirmed = Confirmation { statement: index, token: preview.token };
-                Ok(Some(Line::Confirm { changes: preview.notes, confirmed }))
+            Created::Preview(preview) => Ok(Some(confirmation::ask(index, preview))),
+            Created::Exists => {
+                self.say(format!("{} exists already", create.name.text)).map(|()| None)
             }
-            Created::Done { notes, replaces } => {
+            Created::Done { notes, fence, .. } if create.view.is_some() => {
+                self.fill_view(create, &fence, notes).map(|()| None)
+            }
+            Created::Done { notes, replaces, .. } => {
                 let done = match (replaces, create.rebuild) {
                     (true, true) => "is being rebuilt",
                     (true, false) => "replaced",
@@ -555,18 +568,9 @@ impl<'a> Runner<'a> {
         notes.into_iter().flatten().try_for_each(|note| self.say(note))
     }
 
-    fn drop_table(&mut self, name: &TableName, if_exists: bool) -> Result<(), Stop> {
-        let name = &self.table_name(name)?;
-        let topic = self.session.complete(self.session.sql().drop_table(name, if_exists))??;
-        let name = text::excerpt(&name.text);
-        self.say(match topic {
-            Some(topic) => format!("table {name} dropped; the topic {topic} and its records stay"),
-            None => format!("table {name} does not exist"),
-        })
-    }
-
     fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
         let discarded = self.events_to_discard(&name.text)?;
+        let readers = self.session.sql().warning_of_drop(&name.text);
         let existed =
             self.session.complete(self.session.sql().drop_statement(name, if_exists))??;
         self.say(format!(
@@ -574,8 +578,8 @@ impl<'a> Runner<'a> {
             name.text,
             if existed { "dropped" } else { "does not exist" }
         ))?;
-        let Some(events) = discarded.filter(|_| existed) else { return Ok(()) };
-        self.session.send(&Line::Warning(format!("discarded {events}")))
+        let warnings = readers.into_iter().chain(discarded.map(|it| format!("discarded {it}")));
+        warnings.filter(|_| existed).try_for_each(|it| self.session.send(&Line::Warning(it)))
     }
 
     /// The events that wait for the workers of a statement, as a text. `None` if there are none.
@@ -639,7 +643,8 @@ fn needs_connection() -> Stop {
     Stop::failed(
         "only the PostgreSQL port has transactions, settings and cursors",
         "remove statements such as BEGIN and SET: here, each statement takes effect by itself, a pipeline \
-         has its options after WITH, and SHOW lists TOPICS or PIPELINES",
+         has its options after WITH, and SHOW lists TOPICS or PIPELINES; only vltava.dialect, \
+         vltava.max_staleness and vltava.on_error can be set, for the statements that follow in the same text",
     )
 }
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use vltava_access::Node;
 use vltava_access::background::{audit, limits, registry};
+use vltava_access::{Node, freshness};
 use vltava_base::supervisor::Supervisor;
 use vltava_monitor::alerts;
 use vltava_monitor::collect::{Collector, series};
@@ -29,6 +29,7 @@ impl Services {
         registry::start(node);
         audit::start(node);
         vltava_statements::start(node);
+        freshness::start(node, reports(collector.clone()));
         alerts::start(&node.supervisor, collector);
         series::start(&node.supervisor, collector);
         Self { supervisor: node.supervisor.clone(), collector: collector.clone() }
@@ -44,6 +45,14 @@ impl Drop for Services {
     fn drop(&mut self) {
         self.supervisor.stop();
     }
+}
+
+/// The reports on a pipeline, for the warnings of its readers.
+fn reports(collector: Collector) -> freshness::Reports {
+    Arc::new(move |name| {
+        let collector = collector.clone();
+        Box::pin(async move { collector.pipeline_reports(Some(name)).await.0 })
+    })
 }
 
 /// Applies the configured rate limit for copying logs to new replicas, also after changes.

@@ -1,11 +1,14 @@
 //! Lists the resources that a SQL statement uses, and binds a stored statement again.
 
-use vltava_metadata::MetadataImage;
-use vltava_metadata::statements::{Sampled, Statement, Uses};
+use std::collections::{BTreeMap, BTreeSet};
+
+use vltava_metadata::statements::{Phase, Sampled, Statement, Uses};
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_sql::{DIALECT, Plan, Sample, ast};
 use vltava_streams::{OperatorKind, Program};
 
 use super::catalog::SqlCatalog;
+use super::views::copies_of;
 
 /// Returns the resources that the plan of a new statement uses.
 pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {
@@ -17,7 +20,13 @@ pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {
         .any(|it| it.config.get("retention.ms").is_some_and(|ms| ms == "-1"))
         || plan.topology("new", None).build().is_ok_and(has_event_time);
     let partitions = |topic: &str| image.topic(topic).map_or(1, |it| it.partitions.len() as i32);
-    uses_of(plan, partitions, has_old_timestamps)
+    let mut uses = uses_of(plan, partitions, has_old_timestamps);
+    if image.version >= ClusterVersion::V7 {
+        let running = image.statements.values().filter(|it| it.phase != Phase::Dropping);
+        let tables = running.filter_map(|it| it.uses.table.as_ref());
+        uses.derived = tables.filter(|it| uses.reads.contains_key(*it)).cloned().collect();
+    }
+    uses
 }
 
 /// Returns the resources that a plan uses. `partitions` returns the partition count of an input topic.
@@ -30,13 +39,20 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
         writes: topics.chain(&writes.others).cloned().collect(),
         table: writes.topic.clone().filter(|_| writes.is_table),
         table_layout: None,
+        is_view: writes.is_view,
+        result: None,
+        views: copies_of(plan),
         prefix: writes.prefix.clone(),
         secrets: plan.secrets.iter().cloned().collect(),
         workers: plan.workers().cloned().collect(),
         schemas: plan.schemas.clone(),
         tables: plan.tables().iter().map(|(name, it)| (name.clone(), it.to_string())).collect(),
         samples: plan.samples().clone().into_iter().map(sampled).collect(),
+        width: plan.choices().width,
+        small_tables: plan.choices().small_tables.clone(),
         has_old_timestamps,
+        starts: BTreeMap::new(),
+        derived: BTreeSet::new(),
     }
 }
 
@@ -60,6 +76,9 @@ pub(super) fn bind_stored(catalog: &SqlCatalog, statement: &Statement) -> Result
     let partitions = |topic: &str| reads.get(topic).copied().unwrap_or_default();
     let mut uses = uses_of(&plan, partitions, statement.uses.has_old_timestamps);
     uses.table_layout = statement.uses.table_layout;
+    uses.starts.clone_from(&statement.uses.starts);
+    uses.derived.clone_from(&statement.uses.derived);
+    uses.result.clone_from(&statement.uses.result);
     if uses != statement.uses {
         return Err(
             "its statement now uses other topics than when it was created: replace it".to_owned()

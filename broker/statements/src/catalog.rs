@@ -10,17 +10,22 @@ use vltava_metadata::config::topic::{INDEX_COLUMNS, ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Sampled, Statement};
+use vltava_metadata::views::ViewCopy;
 use vltava_pipelines::indexes;
 use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
+use vltava_sql::ast::CreatePipeline;
 use vltava_sql::{
-    Catalog, DIALECT, DatabaseTable, Declaration, FIRST_DIALECT, Sample, StatementOrigin, TopicInfo,
+    Catalog, Choices, DatabaseTable, Declaration, FIRST_DIALECT, SECOND_DIALECT, Sample, SqlError,
+    StatementOrigin, TopicInfo, TopicSize, View,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
 
 use super::SqlAccess;
 use super::secrets;
+use super::sizes::{Sizes, choices_of};
+use super::views::view_of;
 
 /// What the newest records of some topics have.
 pub type Samples = BTreeMap<String, Arc<Sample>>;
@@ -39,12 +44,17 @@ pub struct SqlCatalog {
     schemas: Arc<Mutex<BTreeMap<String, SchemaLookup>>>,
     /// For a stored statement, the texts of its declarations.
     tables: BTreeMap<String, String>,
+    /// For a stored statement, its copies of plain views.
+    views: BTreeMap<String, ViewCopy>,
     samples: Samples,
     /// `None` for the current version of the cluster.
     version: Option<ClusterVersion>,
     /// Whether this is the catalog of a stored statement, whose schemas are fixed.
     is_stored: bool,
     dialect: u16,
+    sizes: Sizes,
+    /// Those of a stored statement, or of the one that a new statement continues.
+    choices: Option<Choices>,
 }
 
 /// The state of the lookup of a subject in the schema registry.
@@ -67,11 +77,22 @@ impl SqlAccess<'_> {
             partitions: BTreeMap::new(),
             schemas: Arc::default(),
             tables: BTreeMap::new(),
+            views: BTreeMap::new(),
             samples: Samples::new(),
             version: None,
             is_stored: false,
-            dialect: DIALECT,
+            dialect: self.dialect(),
+            sizes: Sizes::default(),
+            choices: None,
         }
+    }
+
+    /// The dialect of queries and new statements. The setting has no effect before cluster version 7.
+    pub fn dialect(self) -> u16 {
+        if self.node().metadata.image().version < ClusterVersion::V7 {
+            return SECOND_DIALECT;
+        }
+        self.0.live_config().sql_dialect as u16
     }
 
     /// The visible topics that a name in SQL can mean: the one with that name, and those declared with it.
@@ -101,6 +122,15 @@ impl Catalog for SqlCatalog {
         let topic = metadata.visible_topic(topic).filter(|it| indexes::is_indexed(it))?;
         let columns = topic.config.get(INDEX_COLUMNS).map_or("", String::as_str);
         Some(columns.split_terminator(',').map(|name| name.trim().to_owned()).collect())
+    }
+
+    fn is_compacted(&self, topic: &str) -> bool {
+        let metadata = self.access.metadata();
+        let topic = metadata.visible_topic(topic).filter(|topic| !topic.kind().is_internal());
+        let node = self.access.unchecked_node();
+        topic.is_some_and(|it| {
+            node.partitions.effective(&node.metadata.image(), it).cleanup_policy.compact
+        })
     }
 
     fn report_missing(&self, topic: &str) {
@@ -150,6 +180,10 @@ impl Catalog for SqlCatalog {
             return Ok(None);
         };
         let mut table = parse(text)?;
+        // A client can set any text, and a statement would store a copy of it.
+        if table.has_new_types() && self.version() < ClusterVersion::V7 {
+            return Err(format!("the declaration of {name} needs cluster version 7"));
+        }
         // The setting may have been copied from another topic.
         table.topic = topics[0].name.to_string();
         Ok(Some(table))
@@ -159,15 +193,38 @@ impl Catalog for SqlCatalog {
         self.access.metadata().visible_topic(topic)?.config.get(TABLE).cloned()
     }
 
+    fn view(&self, name: &str) -> Result<Option<View>, SqlError> {
+        if self.is_stored {
+            return Ok(self.views.get(name).cloned().map(view_of));
+        }
+        SqlAccess(&self.access).readable_view(name)
+    }
+
+    fn view_names(&self) -> Vec<String> {
+        let image = self.access.unchecked_node().metadata.image();
+        let names = image.views.all().map(|(_, view)| &view.name);
+        names.filter(|name| SqlAccess(&self.access).sees(name)).cloned().collect()
+    }
+
+    fn view_owning(&self, topic: &str) -> Option<String> {
+        self.access.metadata().view_owning(topic).map(str::to_owned)
+    }
+
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
         self.samples.get(topic).cloned()
     }
 
     fn origin(&self) -> StatementOrigin {
-        let version =
-            self.version.unwrap_or_else(|| self.access.unchecked_node().controller.image().version);
-        let is_finalized = version >= ClusterVersion::V6;
+        let is_finalized = self.version() >= ClusterVersion::V6;
         StatementOrigin { dialect: self.dialect, is_stored: self.is_stored, is_finalized }
+    }
+
+    fn size(&self, topic: &str) -> Option<TopicSize> {
+        self.sizes.get(topic)
+    }
+
+    fn choices(&self) -> Option<Choices> {
+        self.choices.clone()
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {
@@ -180,6 +237,10 @@ impl Catalog for SqlCatalog {
 }
 
 impl SqlCatalog {
+    fn version(&self) -> ClusterVersion {
+        self.version.unwrap_or_else(|| self.access.unchecked_node().controller.image().version)
+    }
+
     /// Returns the catalog for a new statement that is bound in this version of the dialect.
     pub(super) fn in_dialect(self, dialect: u16) -> Self {
         Self { dialect, ..self }
@@ -189,6 +250,15 @@ impl SqlCatalog {
     /// while it is bound.
     pub(super) fn for_new(self, samples: Samples, version: ClusterVersion) -> Self {
         Self { samples, version: Some(version), ..self }
+    }
+
+    /// Returns the catalog for a statement that may continue with the state of another. That state has the
+    /// plan which the sizes of the inputs gave at that time.
+    pub(super) fn continuing(self, create: &CreatePipeline) -> Self {
+        let image = self.access.unchecked_node().metadata.image();
+        let old = image.statements.get(&create.name.text);
+        let old = old.filter(|it| create.or_replace && !create.rebuild && it.uses.width.is_some());
+        Self { choices: old.map(|it| choices_of(&it.uses)), ..self }
     }
 
     /// Returns the catalog of a stored statement, with the schemas and partition counts stored for it.
@@ -215,20 +285,24 @@ impl SqlCatalog {
             partitions,
             schemas,
             tables,
+            views: statement.uses.views.clone(),
             samples,
             // Its plan must not depend on how much of the metadata this node has.
             version: (statement.dialect != FIRST_DIALECT).then_some(ClusterVersion::V6),
             is_stored: true,
             dialect: statement.dialect,
+            sizes: Sizes::default(),
+            choices: Some(choices_of(&statement.uses)),
         })
     }
 
     /// Fetches the pending schemas, which binding has treated as missing. Returns `true` if one of them
-    /// exists or its request has failed. In that case, the statement must be bound again.
+    /// exists or its request has failed. In that case, the statement must be bound again. The same holds
+    /// after it has fetched the size of an input.
     pub async fn fetch_schemas(&self) -> bool {
         let lookups = self.schemas.lock().clone();
         let pending = lookups.into_iter().filter(|(_, it)| matches!(it, SchemaLookup::Pending));
-        let mut must_bind_again = false;
+        let mut must_bind_again = self.sizes.fetch(&self.access).await;
         let mut outage = None;
         for (subject, _) in pending {
             let found = match outage.clone() {
@@ -268,9 +342,10 @@ impl SqlCatalog {
         Some(Declaration::name_in(text).unwrap_or(topic).to_owned())
     }
 
-    /// Clears the cached schemas, so that the next statement uses the latest versions.
+    /// Clears the cached schemas and sizes, so that the next statement uses the latest versions.
     pub fn forget_schemas(&self) {
         self.schemas.lock().clear();
+        self.sizes.clear();
     }
 
     pub(super) fn node_id(&self) -> NodeId {

@@ -17,9 +17,8 @@ use vltava_access::schemas::Deleted;
 use vltava_access::statements::MissingPermission;
 use vltava_access::{Access, Action, Change};
 use vltava_base::tasks::spawn_blocking;
-use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::statements::{
-    Mode, NAME_BYTES_MAX, NewStatement, StatementRejection, begin_drop, check_name, define_limited,
+    Mode, NewStatement, StatementRejection, begin_drop, check_name, define_limited,
 };
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX};
@@ -27,9 +26,8 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Fence, Statement, Uses, base_name};
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::peers::messages::StatementRequest;
-use vltava_protocol::record::batch::crc32c;
 use vltava_sql::ast::{CreatePipeline, Name, Target};
-use vltava_sql::{DIALECT, FIRST_DIALECT, Plan, Span, SqlError};
+use vltava_sql::{FIRST_DIALECT, Plan, Span, SqlError};
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest};
 
 use super::SqlAccess;
@@ -37,12 +35,14 @@ use super::binding::{bind_stored, uses_in};
 use super::catalog::{Samples, SqlCatalog, is_table};
 use super::compare::compare;
 use super::outputs::{creation_notes, exposure_warnings};
+use super::preview::{Effect, Preview};
+use super::rejections::{StatementError, finish, rejected};
 use super::requests::{ask, ask_coordinator};
-use super::system;
+use super::results::{declare_stored, declared};
+use super::views::{check_not_view, view_result};
+use super::{WAIT, system};
 use crate::stream_port::statement::output_topic;
 
-/// How long a command waits for its effect, or for a coordinator.
-const WAIT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of `CREATE [OR REPLACE] PIPELINE`.
@@ -54,44 +54,13 @@ pub enum Created {
         notes: Vec<String>,
         /// Whether it replaces another statement.
         replaces: bool,
+        /// The state that was stored. That of a rebuild has its name.
+        fence: Fence,
     },
+    /// Nothing was changed, because `IF NOT EXISTS` has found a relation.
+    Exists,
     /// Nothing was changed, because the statement would replace another one.
     Preview(Preview),
-}
-
-/// What a replacement would do.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Preview {
-    pub effect: Effect,
-    /// Sentences for the user.
-    pub notes: Vec<String>,
-    /// Confirms this preview. It is void once the pipeline, the text or the notes differ.
-    pub token: String,
-}
-
-/// What becomes of the state of a pipeline that is replaced.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Effect {
-    /// The new statement continues with all of it.
-    Continues,
-    /// It continues, but some of its results rest on the old statement.
-    ContinuesInPart,
-    /// It is computed again from the inputs, beside the old one.
-    Rebuilds,
-}
-
-/// Why a statement was not created or dropped.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum StatementError {
-    /// It is wrong, or does not fit the cluster.
-    #[error(transparent)]
-    Invalid(SqlError),
-    /// The caller lacks a permission.
-    #[error(transparent)]
-    Denied(SqlError),
-    /// The cluster cannot do it now. It is safe to try again.
-    #[error("{0}")]
-    Failed(String),
 }
 
 impl SqlAccess<'_> {
@@ -105,7 +74,10 @@ impl SqlAccess<'_> {
     ) -> Result<Created, StatementError> {
         self.wait_for_audit_quota().await;
         let mut change = self.begin(|| {
-            let action = Action::new("pipeline.create", "pipeline", &create.name.text);
+            let action = match create.view {
+                Some(_) => Action::new("view.create", "view", &create.name.text),
+                None => Action::new("pipeline.create", "pipeline", &create.name.text),
+            };
             action.and("statement", create.text.as_str())
         });
         let created =
@@ -126,9 +98,15 @@ impl SqlAccess<'_> {
         check_name(&name.text).map_err(|rejection| rejected(rejection.into(), name.span))?;
         self.require(Operation::AlterConfigs, name)?;
         let owner = self.owner_setting();
+        self.await_dropped(&name.text).await;
         let image = node.controller.newest_image().await.map_err(|it| rejected(it, name.span))?;
-        let plan = self.bind_new(create, samples, image.version).await?;
-        let dialect = if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { DIALECT };
+        let selected =
+            self.dialect_for(create, image.statements.get(&name.text).map(|it| it.dialect));
+        let bound = self.bind_new(create, samples, selected, image.version).await;
+        let Some(plan) = self.with_free_name(&image, create, bound)? else {
+            return Ok(Created::Exists);
+        };
+        let dialect = if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { selected };
         let old = image.statements.get(&name.text).filter(|_| create.or_replace);
         let kept = self.in_old_dialect(create, old.filter(|it| it.dialect < dialect), &plan).await;
         let keeps_dialect = kept.is_some();
@@ -141,11 +119,12 @@ impl SqlAccess<'_> {
             uses: uses_in(&image, &plan),
             mode: Mode::Create,
         };
+        new.uses.result = view_result(create, &plan, &new.uses)?;
         let missing = self.metadata().missing_to_run(&name.text, &new.uses);
         if let Some(permission) = missing {
             return Err(self.denied(&permission, span_of(&permission.name, create, &plan)));
         }
-        let outputs = missing_outputs(&image, &new.uses, create, &plan)?;
+        let mut outputs = missing_outputs(&image, &new.uses, create, &plan)?;
         let mut preview = None;
         if let Some(old) = old {
             self.require(Operation::Delete, name)?;
@@ -155,6 +134,7 @@ impl SqlAccess<'_> {
             let note =
                 "To keep its state, it keeps the plan and the rules for schemas of release 1.0.";
             preview.notes.extend(keeps_dialect.then(|| note.to_owned()));
+            preview.notes.extend(self.dialect_notes(create, samples, old, (dialect, &plan)).await);
         }
         let rejection = |error| match &error {
             ControlError::Statement(
@@ -165,23 +145,22 @@ impl SqlAccess<'_> {
         define_limited(&image, self.limited(), &new).map_err(rejection)?;
         self.create_outputs(outputs.clone(), true, create, &plan).await?;
         match preview {
+            // A view equals its query, so only a loss of history needs consent.
+            Some(preview) if create.view.is_some() && !preview.loses_history() => {}
             Some(preview) if confirmed != Some(&preview.token) => {
                 return Ok(Created::Preview(preview));
             }
             Some(_) => {}
             None => self.check_unused(&image, name).await?,
         }
-        let mut notes = creation_notes(&outputs);
+        let mut notes = [creation_notes(&outputs), plan.notes()].concat();
         let author = self.0.clone();
         let bound = plan.clone();
         notes.extend(blocking(move || exposure_warnings(&author, &bound)).await?);
-        // A worker may come later, and so may the permission on it.
-        let unusable =
-            new.uses.workers.iter().filter_map(|it| self.metadata().check_worker(it).err());
-        let waits: Vec<_> =
-            unusable.map(|cause| format!("Its records will wait: {cause}.")).collect();
         new.uses.schemas.extend(self.register_schema(create, &plan).await?);
-        self.create_outputs(outputs, false, create, &plan).await?;
+        if create.view.is_none() {
+            self.create_outputs(std::mem::take(&mut outputs), false, create, &plan).await?;
+        }
         if dialect > FIRST_DIALECT && plan.reads.iter().all(|it| it.is_table) {
             let newest = node.controller.newest_image().await.map_err(rejection)?;
             let table = new.uses.table.as_ref().and_then(|table| newest.topic(table));
@@ -189,14 +168,27 @@ impl SqlAccess<'_> {
             let continued = old.filter(|_| !create.rebuild);
             new.uses.table_layout = continued.map_or(layout, |it| it.uses.table_layout);
         }
-        let decide = |image: &MetadataImage| define_limited(image, self.limited(), &new);
-        let stored = change.commit(async |it| it.change_statement(&decide).await).await;
-        let fence = stored.map_err(rejection)?;
+        new.uses.starts = match old.filter(|_| !create.rebuild) {
+            Some(continued) => continued.uses.starts.clone(),
+            None => self.input_starts(&plan).await,
+        };
+        let stored = change.commit(async |it| it.define(self.limited(), &new, &outputs).await);
+        let fence = stored.await.map_err(rejection)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
-        let notes = notes.into_iter().chain(waits).chain(self.other_writer(&image, &new));
+        let notes = notes
+            .into_iter()
+            .chain(self.worker_notes(&new.uses))
+            .chain(self.other_writer(&image, &new));
+        let notes = notes.chain(declare_stored(node, &fence, &new.uses, &plan).await);
         let notes = notes.chain(self.ignored_schemas(&plan).await);
         let notes = notes.chain(self.await_start(&fence).await).collect();
-        Ok(Created::Done { notes, replaces: old.is_some() })
+        Ok(Created::Done { notes, replaces: old.is_some(), fence })
+    }
+
+    /// The notes for the workers that a statement cannot call. They may come later, and so may permissions.
+    fn worker_notes(self, uses: &Uses) -> Vec<String> {
+        let unusable = uses.workers.iter().filter_map(|it| self.metadata().check_worker(it).err());
+        unusable.map(|cause| format!("Its records will wait: {cause}.")).collect()
     }
 
     /// The note for a statement whose table is also written by another one.
@@ -243,7 +235,9 @@ impl SqlAccess<'_> {
     ) -> Result<bool, StatementError> {
         self.wait_for_audit_quota().await;
         let mut change = self.begin(|| Action::new("pipeline.drop", "pipeline", &name.text));
-        if let Err(denied) = SqlAccess(&change).require(Operation::Delete, name) {
+        let checked = SqlAccess(&change).require(Operation::Delete, name);
+        let image = self.node().metadata.image();
+        if let Err(denied) = checked.and_then(|()| check_not_view(&image, name, "DROP")) {
             finish(change, Some(&denied));
             return Err(denied);
         }
@@ -272,9 +266,11 @@ impl SqlAccess<'_> {
         self,
         create: &CreatePipeline,
         samples: &Samples,
+        dialect: u16,
         version: ClusterVersion,
     ) -> Result<Plan, StatementError> {
-        let bind = |at| Self::bind_in(self.sql_catalog().for_new(samples.clone(), at), create);
+        let catalog = |at| self.sql_catalog().in_dialect(dialect).for_new(samples.clone(), at);
+        let bind = |at| Self::bind_in(catalog(at), create);
         let plan = match bind(version).await {
             // The rules of release 1.0 reject it with their own advice, which does not mention the upgrade.
             Err(StatementError::Invalid(mut error))
@@ -311,7 +307,11 @@ impl SqlAccess<'_> {
         Self::bind_in(self.sql_catalog().in_dialect(dialect), create).await
     }
 
-    async fn bind_in(catalog: SqlCatalog, create: &CreatePipeline) -> Result<Plan, StatementError> {
+    pub(super) async fn bind_in(
+        catalog: SqlCatalog,
+        create: &CreatePipeline,
+    ) -> Result<Plan, StatementError> {
+        let catalog = catalog.continuing(create);
         loop {
             let shared = catalog.clone();
             let tree = create.clone();
@@ -349,7 +349,7 @@ impl SqlAccess<'_> {
         }
     }
 
-    fn require(self, operation: Operation, name: &Name) -> Result<(), StatementError> {
+    pub(super) fn require(self, operation: Operation, name: &Name) -> Result<(), StatementError> {
         let group = base_name(&name.text);
         let permission = MissingPermission::new(operation, ResourceType::Group, group);
         let checked = self.metadata().check(operation, Resource::Group(group));
@@ -386,8 +386,7 @@ impl SqlAccess<'_> {
             let owner = if self.metadata().sees_text(old) { owner } else { "another user" };
             notes.push(format!("Its owner changes from {owner} to {caller}."));
         }
-        let checksum = crc32c([create.text.as_str(), &notes.concat()].concat().as_bytes());
-        Ok(Preview { effect, notes, token: format!("{}-{checksum:08x}", old.revision) })
+        Ok(self.preview_replacement(create, old, plan, effect, notes).await)
     }
 
     /// How a new statement continues with the state of the old one. It is an error if it cannot.
@@ -409,7 +408,7 @@ impl SqlAccess<'_> {
         };
         // The stores depend on the dialect in which the new statement will run.
         let new =
-            if dialect == DIALECT { plan.clone() } else { self.bind(create, dialect).await? };
+            if dialect > FIRST_DIALECT { plan.clone() } else { self.bind(create, dialect).await? };
         let stored = old.clone();
         let compared = blocking(move || {
             // The cause may name a topic that the caller may not see.
@@ -513,7 +512,10 @@ impl SqlAccess<'_> {
                         MissingPermission::new(Operation::Create, ResourceType::Topic, name);
                     return Err(self.denied(&permission, span));
                 }
-                Err(error @ (ControlError::Log(_) | ControlError::Follow(_))) => {
+                Err(
+                    error
+                    @ (ControlError::Log(_) | ControlError::Follow(_) | ControlError::View(_)),
+                ) => {
                     return Err(rejected(error, span));
                 }
                 Err(error) => {
@@ -557,24 +559,14 @@ impl SqlAccess<'_> {
             );
             notes.extend((status.state == "paused").then(|| "It is paused.".to_owned()));
         }
-        if base_name(name) != name {
+        if base_name(name) != name
+            && node.metadata.image().materialized_view(base_name(name)).is_none()
+        {
             notes.push(format!(
                 "The rebuild runs as {name}. To cancel it: DROP PIPELINE \"{name}\"."
             ));
         }
         notes
-    }
-}
-
-/// Audits a command that has ended before it was committed. Without an error, it was a preview.
-fn finish(mut change: Change, error: Option<&StatementError>) {
-    match error {
-        // For its author, a statement with a hidden topic is only invalid.
-        Some(error) if matches!(error, StatementError::Denied(_)) || change.has_denial() => {
-            change.finish_as(Outcome::Denied, None);
-        }
-        Some(_) => change.finish_as(Outcome::Failed, None),
-        None => change.discard(),
     }
 }
 
@@ -602,7 +594,7 @@ fn missing_outputs(
         )));
     }
     let topic = |name: &String| {
-        let topic = output_topic(uses, name);
+        let topic = declared(output_topic(uses, name), plan);
         // Rejected records are few.
         if *name == plan.writes.errors { NewTopic { partitions: 1, ..topic } } else { topic }
     };
@@ -649,39 +641,4 @@ fn span_of(topic: &str, create: &CreatePipeline, plan: &Plan) -> Span {
         (None, Target::Topic(target)) if target.text == topic => target.span,
         _ => create.name.span,
     }
-}
-
-fn rejected(error: ControlError, span: Span) -> StatementError {
-    let rejection = match error {
-        ControlError::Statement(rejection) => rejection,
-        ControlError::Limit(exceeded) => {
-            let help = "drop pipelines that are no longer needed, or ask for a higher limit";
-            return StatementError::Invalid(SqlError::new(span, exceeded, help));
-        }
-        other => return StatementError::Failed(other.to_string()),
-    };
-    let help = match &rejection {
-        StatementRejection::Name => {
-            format!("use up to {NAME_BYTES_MAX} letters, digits, `_` and `-`, without `--rebuild`")
-        }
-        StatementRejection::Exists(_) => {
-            "write CREATE OR REPLACE PIPELINE, or choose another name".to_owned()
-        }
-        StatementRejection::Missing(_) => {
-            "SHOW PIPELINES lists them; only SQL pipelines can be dropped".to_owned()
-        }
-        StatementRejection::Changed(_)
-        | StatementRejection::Dropping(_)
-        | StatementRejection::Switching(_) => "try again in a moment".to_owned(),
-        StatementRejection::Rebuilding(_, rebuild) => {
-            format!("wait until that is done, or cancel it with `DROP PIPELINE \"{rebuild}\"`")
-        }
-        StatementRejection::Leftovers(_) => "choose another name".to_owned(),
-        StatementRejection::Internal(_) => "use a name that does not start with `__`".to_owned(),
-        StatementRejection::Cycle(_) | StatementRejection::SharedTable(_) => {
-            "write to another topic".to_owned()
-        }
-        StatementRejection::Limit => "drop pipelines that are no longer needed".to_owned(),
-    };
-    StatementError::Invalid(SqlError::new(span, rejection, help))
 }

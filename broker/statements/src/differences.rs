@@ -136,7 +136,9 @@ impl TableUpdate<'_> {
                 return Err("the statement has changed".to_owned());
             }
             let owner = self.access.authorize_statement(&self.fence.name, self.rebuild)?;
-            let table = owner.topic(Operation::Write, self.table.id).map_err(failed)?;
+            // Only the node itself can write to a materialized view.
+            let writer = if self.rebuild.uses.is_view { &self.access } else { &owner };
+            let table = writer.topic(Operation::Write, self.table.id).map_err(failed)?;
             let appended = table.append(index, &batch, Instant::now() + WAIT).await;
             appended.map_err(|error| match error.reason.as_str() {
                 "" => failed(error.code),

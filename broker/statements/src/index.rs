@@ -11,14 +11,13 @@ use vltava_sql::{Plan, Span};
 use super::SqlAccess;
 use super::binding::bind_stored;
 use super::catalog::SqlCatalog;
-use super::commands::StatementError;
+use super::rejections::{StatementError, rejected};
 use super::system;
 
 impl SqlAccess<'_> {
     /// Waits until this node knows all declarations and indexes that exist now.
     pub async fn await_declarations(self) -> Result<(), StatementError> {
-        let image = self.node().controller.newest_image().await;
-        image.map(drop).map_err(|error| StatementError::Failed(error.to_string()))
+        self.newest_image().await.map(drop)
     }
 
     /// Fails unless the caller may create and drop the index of a topic.
@@ -88,6 +87,6 @@ impl SqlAccess<'_> {
             operations,
         };
         let changed = self.0.clone().alter_configs(vec![change], false).await.remove(0);
-        changed.map_err(|error| StatementError::Failed(error.to_string()))
+        changed.map_err(|error| rejected(error, span))
     }
 }

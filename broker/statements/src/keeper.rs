@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 1  the old statement stops; every node confirms that it writes nothing more to the table
-//! 2  the table gets its differences from the internal topic, as of that topic's present end
+//! 2  the table gets its differences from the internal topic, as of that topic's end, and its declaration
 //! 3  the old state is deleted, and that end is committed as the pipeline's offset
 //! 4  the pipeline gets the text and the changelogs of the rebuild, and copies the rest of the internal topic
 //! ```
@@ -18,15 +18,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use vltava_access::Node;
+use vltava_access::freshness::catch_up_statement;
 use vltava_base::supervisor::Watchdog;
 use vltava_base::tasks::Task;
-use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::statements::{
-    begin_switch, delete_state, fenced, finish_drop, finish_switch,
+    begin_switch, complete_switch, delete_state, fenced, finish_drop,
 };
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::statements::{Fence, Phase, Statement, base_name, rebuild_of};
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::peers::messages::StatementRequest;
 use vltava_protocol::ids::{PartitionIndex, TopicPartition};
 use vltava_streams::Pipeline;
@@ -34,6 +36,7 @@ use vltava_streams::log_access::{Position, TopicIdPartition};
 
 use super::differences::TableUpdate;
 use super::requests::{ask, ask_coordinator};
+use super::results::{OldRows, declaration_of, redeclare};
 use super::system;
 use crate::stream_port::offsets;
 
@@ -134,7 +137,7 @@ async fn switch_if_caught_up(
 ) -> Result<(), String> {
     // If it does not run, its own status says why.
     let Some(pipeline) = node.pipelines.get(&fence.name) else { return Ok(()) };
-    if !has_caught_up(pipeline).await {
+    if !has_caught_up(node, fence, pipeline).await {
         return Ok(());
     }
     let image = node.metadata.image();
@@ -156,7 +159,19 @@ async fn switch_if_caught_up(
 }
 
 /// Waits until a rebuild has processed what its inputs have now, and then what has arrived meanwhile.
-async fn has_caught_up(pipeline: Pipeline) -> bool {
+async fn has_caught_up(node: &Arc<Node>, fence: &Fence, pipeline: Pipeline) -> bool {
+    if node.metadata.image().version < ClusterVersion::V7 {
+        return poll_tasks(pipeline).await;
+    }
+    let is_whole = pipeline.is_whole();
+    drop(pipeline);
+    let catch_up =
+        || async { timeout(CATCH_UP_MAX, catch_up_statement(node, fence)).await == Ok(true) };
+    is_whole && catch_up().await && catch_up().await
+}
+
+/// The same while the cluster may have nodes of release 1.1, whose tasks do not hold a request.
+async fn poll_tasks(pipeline: Pipeline) -> bool {
     let (sender, result) = oneshot::channel();
     let wait = move || {
         let catch_up = || pipeline.catch_up(Instant::now() + CATCH_UP_MAX).is_ok();
@@ -203,8 +218,11 @@ async fn switch(node: &Arc<Node>, fence: &Fence) -> Result<(), String> {
         rebuild_of(&image.statements, &fence.name).ok_or_else(|| failed(&"it is gone"))?;
     let (rows, table) = topics_of(&image, rebuild).map_err(|error| failed(&error))?;
 
+    let declaration = declaration_of(node, rebuild).await.map_err(|error| failed(&error))?;
     let update = TableUpdate { access: system(node), fence, rebuild, rows, table };
     let ends = update.run().await.map_err(|error| failed(&error))?;
+    let declared = redeclare(node, fence, (&rebuild.uses, declaration.as_ref()), OldRows::Replaced);
+    declared.await.map_err(|error| failed(&error))?;
 
     delete_group(node, fence).await?;
     let cleared = node.controller.clear_statement(&|image| delete_state(image, fence)).await;
@@ -219,7 +237,7 @@ async fn switch(node: &Arc<Node>, fence: &Fence) -> Result<(), String> {
     let commit = offsets::commit(node.clone(), fence.name.clone(), positions, Some(fence.clone()));
     commit.await.map_err(|code| failed(&code))?;
 
-    let switched = node.controller.change_statement(&|image| finish_switch(image, fence)).await;
+    let switched = node.controller.change_views(&|image| complete_switch(image, fence)).await;
     switched.map_err(|error| failed(&error))?;
     tracing::info!(pipeline = fence.name, "switched to the rebuilt statement");
     Ok(())

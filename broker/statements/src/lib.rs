@@ -14,6 +14,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use vltava_access::{Access, Node};
@@ -22,7 +23,11 @@ use vltava_node::background::housekeeping::RETRY_EVERY;
 use vltava_node::peers::request::THIS_NODE;
 
 pub use self::catalog::{Samples, SqlCatalog};
-pub use self::commands::{Created, Effect, Preview, StatementError};
+pub use self::commands::Created;
+pub use self::drops::Dropped;
+pub use self::history::{Loss, Lost};
+pub use self::preview::{Effect, Preview};
+pub use self::rejections::StatementError;
 pub use self::requests::respond;
 use self::stream_port::NodeLogs;
 
@@ -30,19 +35,31 @@ mod binding;
 mod catalog;
 mod commands;
 mod compare;
+mod dialects;
 mod differences;
+mod drops;
+mod history;
 mod index;
 mod indexer;
 mod keeper;
 mod outputs;
+mod preview;
+mod rejections;
+mod relations;
 mod requests;
+mod results;
 mod runner;
 mod secrets;
+mod sizes;
 pub mod stream_port;
 mod tables;
+mod views;
 
-/// The commands of SQL that define pipelines, tables and indexes, with the permissions of the [`Access`] to
-/// which this dereferences.
+/// How long a command waits for its effect, or for a coordinator.
+const WAIT: Duration = Duration::from_secs(15);
+
+/// The commands of SQL that define pipelines, tables, views and indexes, with the permissions of the
+/// [`Access`] to which this dereferences.
 #[derive(Clone, Copy, Debug)]
 pub struct SqlAccess<'a>(pub &'a Access);
 

@@ -25,6 +25,7 @@ use vltava_streams::{Host, Limits, Pipeline, Runtime, raw};
 
 use super::binding::bind_stored;
 use super::catalog::{SqlCatalog, is_table};
+use super::history::reason_to_stop;
 use super::system;
 use crate::stream_port::NodeLogs;
 
@@ -335,6 +336,11 @@ impl StatementHost {
             rows.filter(|_| has_switched).zip(statement.uses.table.as_ref())
         {
             topology.drain(&rows, (raw(), raw())).to(table);
+        }
+        if statement.uses.is_view {
+            let (name, statement) = (name.clone(), self.statement.clone());
+            topology
+                .stop_at_deleted(move |tp, unread| reason_to_stop(&name, &statement, tp, unread));
         }
         topology.renamed(name).limits(limits).run_in(self).map_err(|error| error.to_string())
     }

@@ -246,12 +246,18 @@ impl LogAccess for NodeLogs {
         topic.partition(tp.partition)?;
         // The changelog may be that of a later statement with the same name.
         let has_changed = |it: &Arc<Running>| it.fence.statement(&image.statements).is_none();
-        if topic.kind() == TopicKind::Changelog && self.statement.as_ref().is_some_and(has_changed)
+        // So may the topics of a materialized view.
+        let is_own = self.statement.as_ref().is_some_and(|it| {
+            it.statement.uses.is_view && it.statement.uses.writes.contains(topic.name.as_str())
+        });
+        if (topic.kind() == TopicKind::Changelog || is_own)
+            && self.statement.as_ref().is_some_and(has_changed)
         {
             return None;
         }
         let tasks = Some(self.tasks.clone());
         let mut partition = ClusterPartition::new(self.node.clone(), topic.id, tp.clone(), tasks);
+        partition.is_of_other_view = !is_own && image.view_owning(&topic.name).is_some();
         if let Some(running) = &self.statement
             && let Some(owner) = access(node).acting_as_owner(&image, &running.statement.owner)
         {

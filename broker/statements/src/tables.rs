@@ -1,6 +1,6 @@
-//! `CREATE TABLE` and `DROP TABLE`.
+//! `CREATE TABLE`.
 //!
-//! A declaration is a setting of its topic, so these commands have the permissions and the audit events of
+//! A declaration is a setting of its topic, so this command has the permissions and the audit events of
 //! creating or configuring that topic. Two commands at once can give one name to two topics. New statements
 //! then reject that name.
 
@@ -8,14 +8,15 @@ use vltava_access::statements::MissingPermission;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
+use vltava_metadata::decide::views::ViewRejection;
 use vltava_metadata::decide::{ControlError, NewTopic};
+use vltava_metadata::security::Operation;
 use vltava_metadata::security::acl::ResourceType;
-use vltava_metadata::security::{Operation, Resource};
-use vltava_sql::ast::{CreateTable, Name};
-use vltava_sql::{Declaration, Span, SqlError, SqlState};
+use vltava_sql::ast::CreateTable;
+use vltava_sql::{Declaration, SECOND_DIALECT, Span, SqlError, SqlState};
 
 use super::SqlAccess;
-use super::commands::StatementError;
+use super::rejections::{StatementError, view_error};
 
 impl SqlAccess<'_> {
     /// Declares a table, and creates its topic if that is missing. Returns sentences for the user, or `None`
@@ -24,13 +25,13 @@ impl SqlAccess<'_> {
         self,
         create: &CreateTable,
     ) -> Result<Option<Vec<String>>, StatementError> {
-        let table = Declaration::new(create).map_err(StatementError::Invalid)?;
+        let table = Declaration::in_dialect(create, &self.sql_catalog())
+            .map_err(StatementError::Invalid)?;
         let (Declaration { name, topic, .. }, span) = (&table, create.name.span);
         let invalid = |message: String, help: &str| {
             Err(StatementError::Invalid(SqlError::new(span, message, help)))
         };
-        let image = self.node().controller.newest_image().await;
-        let image = image.map_err(|error| StatementError::Failed(error.to_string()))?;
+        let image = self.newest_image().await?;
         if image.version < ClusterVersion::V6 {
             let help = "upgrade all nodes, and run `vltava cluster finalize`";
             return invalid("CREATE TABLE needs cluster version 6".to_owned(), help);
@@ -42,6 +43,11 @@ impl SqlAccess<'_> {
                 format!("{topic} is the name of an internal topic"),
                 "choose another topic",
             );
+        }
+        if let Some(view) = [name, topic].into_iter().find(|it| self.kind_of_view(it).is_some()) {
+            let is_skipped = create.if_not_exists && view == name;
+            let taken = view_error(&ViewRejection::ViewName(view.clone()), span);
+            return if is_skipped { Ok(None) } else { Err(taken) };
         }
         let called = self.topics_called(name);
         if create.if_not_exists && called.iter().any(|it| it.config.contains_key(TABLE)) {
@@ -92,35 +98,6 @@ impl SqlAccess<'_> {
         Ok(Some(notes))
     }
 
-    /// Removes a declaration, by its name or that of its topic. Returns the topic, if there was one.
-    pub async fn drop_table(
-        self,
-        name: &Name,
-        if_exists: bool,
-    ) -> Result<Option<String>, StatementError> {
-        let image = self.node().controller.newest_image().await;
-        image.map_err(|error| StatementError::Failed(error.to_string()))?;
-        let Name { text, span } = name;
-        let mut topics = self.topics_called(text);
-        if topics.is_empty() {
-            let topic = Resource::Topic(text.as_str().into());
-            self.metadata().report_if_denied(Operation::AlterConfigs, topic);
-        }
-        topics.retain(|topic| topic.config.contains_key(TABLE));
-        let (message, help) = match &topics[..] {
-            [topic] => {
-                self.change_declaration(&topic.name, ConfigOperation::Delete, *span).await?;
-                return Ok(Some(topic.name.to_string()));
-            }
-            [] if if_exists => return Ok(None),
-            [] => (format!("no table {text} is declared"), "SHOW TOPICS lists the tables"),
-            _ => (format!("several topics are declared as {text}"), "write the name of the topic"),
-        };
-        Err(StatementError::Invalid(
-            SqlError::new(*span, message, help).with_state(SqlState::UndefinedTable),
-        ))
-    }
-
     async fn create_topic_of(self, table: &Declaration, span: Span) -> Result<(), StatementError> {
         let text = table.to_string();
         let configs = [("cleanup.policy", "compact"), (ROWS, ROWS_TABLE), (TABLE, &text)];
@@ -131,11 +108,15 @@ impl SqlAccess<'_> {
             assignments: Vec::new(),
             configs: configs.map(|(key, value)| (key.to_owned(), Some(value.to_owned()))).into(),
         };
-        let created = self.0.clone().create_topics(vec![topic], false).await.remove(0);
-        created.map(drop).map_err(|it| self.topic_error(&it, Operation::Create, &table.topic, span))
+        let created = if self.dialect() > SECOND_DIALECT {
+            self.create_table_topic(topic).await
+        } else {
+            self.0.clone().create_topics(vec![topic], false).await.remove(0).map(drop)
+        };
+        created.map_err(|it| self.topic_error(&it, Operation::Create, &table.topic, span))
     }
 
-    async fn change_declaration(
+    pub(super) async fn change_declaration(
         self,
         topic: &str,
         operation: ConfigOperation,
@@ -161,6 +142,7 @@ impl SqlAccess<'_> {
             ControlError::Denied(_) => {
                 self.denied(&MissingPermission::new(needs, ResourceType::Topic, topic), span)
             }
+            ControlError::View(rejection) => view_error(rejection, span),
             ControlError::Log(_) | ControlError::Follow(_) => {
                 StatementError::Failed(error.to_string())
             }

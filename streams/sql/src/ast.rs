@@ -16,6 +16,13 @@ impl Name {
     pub(crate) fn is_quoted(&self) -> bool {
         self.span.length as usize > self.text.chars().count()
     }
+
+    /// The only one of `known` that differs from it just in case, unless it is in quotes or is among them.
+    pub(crate) fn respelled<'k>(&self, known: impl Iterator<Item = &'k str>) -> Option<Self> {
+        let mut similar = known.filter(|it| it.eq_ignore_ascii_case(&self.text));
+        let text = similar.next().filter(|it| *it != self.text && !self.is_quoted())?;
+        similar.all(|it| it == text).then(|| Self { text: text.to_owned(), span: self.span })
+    }
 }
 
 /// The name of a table or a topic. Topics have dots in their names, so a first part may or may not be a
@@ -50,6 +57,16 @@ impl TableName {
         Self { text: parts.join("."), span, spelling }
     }
 
+    /// The name without `public.` or `vltava.public.`, which is how dialect 3 reads it.
+    pub(crate) fn in_public(&self) -> Name {
+        let own = ["public.", "vltava.public."].iter().find_map(|schema| {
+            let (start, own) = self.text.split_at_checked(schema.len())?;
+            start.eq_ignore_ascii_case(schema).then_some(own)
+        });
+        let own = own.filter(|_| self.spelling != Spelling::Whole).unwrap_or(&self.text);
+        Name { text: own.to_owned(), span: self.span }
+    }
+
     /// The identifier that may be a schema, and the rest.
     pub(crate) fn split_schema(&self) -> Option<(&str, &str)> {
         self.text.split_once('.').filter(|_| self.spelling != Spelling::Whole)
@@ -72,11 +89,11 @@ pub enum Statement {
         if_exists: bool,
     },
     CreateTable(CreateTable),
-    /// Removes a declaration. The topic stays.
-    DropTable {
-        name: TableName,
-        if_exists: bool,
-    },
+    CreateView(CreateView),
+    RenameView(RenameView),
+    Drop(DropRelations),
+    /// `SHOW CREATE {TABLE | VIEW | MATERIALIZED VIEW} name`
+    ShowCreate(ObjectKind, TableName),
     /// `CREATE INDEX ON table [(columns)]`. A table has at most one index, so a name is ignored.
     CreateIndex {
         table: TableName,
@@ -89,6 +106,10 @@ pub enum Statement {
     },
     PausePipeline(Name),
     ResumePipeline(Name),
+    /// `FLUSH [name, …]`. Without names, it waits for all statements.
+    Flush(Vec<TableName>),
+    /// `REFRESH MATERIALIZED VIEW [CONCURRENTLY] name [WITH DATA]`
+    Refresh(TableName),
     Session(SessionStatement),
     ShowPipelines,
     ShowTopics,
@@ -118,6 +139,67 @@ pub struct CreatePipeline {
     pub words: String,
     /// The first place with syntax that dialect 1 does not have.
     pub new_syntax: Option<Span>,
+    /// For a materialized view, whose name is also that of the pipeline and of the target.
+    pub view: Option<MaterializedView>,
+}
+
+/// `CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name [(columns)] [WITH (…)] AS query [WITH NO
+/// DATA]`. This has the parts that a [`CreatePipeline`] lacks.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MaterializedView {
+    pub if_not_exists: bool,
+    /// The names of its first columns.
+    pub columns: Vec<Name>,
+    /// Whether `CREATE` returns before the view is filled.
+    pub with_no_data: bool,
+}
+
+/// `CREATE [OR REPLACE] VIEW name [(columns)] AS query`
+#[derive(Clone, Debug, PartialEq)]
+pub struct CreateView {
+    pub name: Name,
+    pub or_replace: bool,
+    /// It has the names of the columns.
+    pub query: Query,
+    /// The query, as it was written.
+    pub text: String,
+}
+
+/// `ALTER {VIEW | TABLE} [IF EXISTS] name RENAME TO name`
+#[derive(Clone, Debug, PartialEq)]
+pub struct RenameView {
+    pub kind: ObjectKind,
+    pub name: TableName,
+    pub if_exists: bool,
+    pub to: Name,
+}
+
+/// `DROP {TABLE | VIEW | MATERIALIZED VIEW} [IF EXISTS] name, … [RESTRICT | CASCADE]`
+#[derive(Clone, Debug, PartialEq)]
+pub struct DropRelations {
+    pub kind: ObjectKind,
+    pub names: Vec<TableName>,
+    pub if_exists: bool,
+    pub cascades: bool,
+}
+
+/// The kind of relation that a statement names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectKind {
+    Table,
+    View,
+    MaterializedView,
+}
+
+impl ObjectKind {
+    /// Its words, in lower case.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Table => "table",
+            Self::View => "view",
+            Self::MaterializedView => "materialized view",
+        }
+    }
 }
 
 /// `INSERT INTO table [(columns)] VALUES (…), …`
@@ -354,6 +436,23 @@ pub struct Expr {
     pub kind: ExprKind,
     /// The word that an error underlines: the name, the literal or the operator.
     pub span: Span,
+}
+
+impl Expr {
+    /// A plain call of a function.
+    pub(crate) fn call(name: &str, span: Span, args: Vec<Self>) -> Self {
+        let name = Name { text: name.to_owned(), span };
+        let call = Call {
+            name,
+            args,
+            is_distinct: false,
+            order_by: Vec::new(),
+            is_within_group: false,
+            filter: None,
+            over: None,
+        };
+        Self { kind: ExprKind::Call(Box::new(call)), span }
+    }
 }
 
 /// Special syntax for functions is an ordinary [`Call`] here: `extract(year FROM t)` is `extract('year', t)`,

@@ -1,19 +1,23 @@
 //! What a statement can name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use vltava_protocol::ids::TopicId;
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
 
 use crate::column::Shape;
 use crate::declaration::Declaration;
+use crate::error::SqlError;
 
 /// The dialect that release 1.0 runs. Statements get it until the cluster has version 6.
 pub const FIRST_DIALECT: u16 = 1;
-/// The dialect in which new statements are stored. Raise it when the plan or the meaning of an existing
+/// The dialect of release 1.1.
+pub const SECOND_DIALECT: u16 = 2;
+/// The newest dialect, which needs cluster version 7. Raise it when the plan or the meaning of an existing
 /// statement changes.
-pub const DIALECT: u16 = 2;
+pub const DIALECT: u16 = 3;
 
 /// The start of the error of a [`Catalog`] for a secret that the author may not use.
 pub const SECRET_DENIED: &str = "not authorized";
@@ -27,6 +31,11 @@ pub trait Catalog {
     /// The columns that make up the keys of a topic with an index. Without any, only `_key` is looked up.
     fn index(&self, _topic: &str) -> Option<Vec<String>> {
         None
+    }
+
+    /// Whether a visible topic is compacted.
+    fn is_compacted(&self, _topic: &str) -> bool {
+        false
     }
 
     /// Called when a statement is rejected because it reads a topic that is missing or hidden.
@@ -56,6 +65,22 @@ pub trait Catalog {
         self.declaration(topic).ok()?.map(|table| table.to_string())
     }
 
+    /// The plain view with this name, or `None` if there is none or it is hidden. The error says why the
+    /// author cannot read it, and needs no position.
+    fn view(&self, _name: &str) -> Result<Option<View>, SqlError> {
+        Ok(None)
+    }
+
+    /// The names of all visible plain views.
+    fn view_names(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// The materialized view whose rows or errors are in a visible topic.
+    fn view_owning(&self, _topic: &str) -> Option<String> {
+        None
+    }
+
     /// The value of a setting of the client's connection. The name is in lower case.
     fn setting(&self, _name: &str) -> Option<String> {
         None
@@ -69,6 +94,18 @@ pub trait Catalog {
 
     /// The types in the newest rows of a topic; `None` if they are not known.
     fn shape(&self, _topic: &str) -> Option<Shape> {
+        None
+    }
+
+    /// How much a topic has now; `None` if that is not known. Only a statement without
+    /// [`choices`](Self::choices) asks for it.
+    fn size(&self, _topic: &str) -> Option<TopicSize> {
+        None
+    }
+
+    /// The [choices](crate::Plan::choices) of a stored statement, or of the one whose state a new statement
+    /// continues.
+    fn choices(&self) -> Option<Choices> {
         None
     }
 
@@ -102,8 +139,23 @@ pub struct StatementOrigin {
 }
 
 impl StatementOrigin {
-    /// A new statement in a finalized cluster.
-    pub const NEW: Self = Self { dialect: DIALECT, is_stored: false, is_finalized: true };
+    /// A new statement in a finalized cluster, with the default of the setting `sql.dialect`.
+    pub const NEW: Self = Self { dialect: SECOND_DIALECT, is_stored: false, is_finalized: true };
+}
+
+/// The definition of a plain view.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct View {
+    /// It stays the same when the view is renamed or replaced. It is zero until the view is stored.
+    pub id: TopicId,
+    /// The query after `AS`, as it was written.
+    pub text: String,
+    /// The list of names before `AS`.
+    pub aliases: Vec<String>,
+    /// The names and the types of its columns when it was defined.
+    pub columns: Vec<(String, String)>,
+    /// For each name in its text, the current name of the view or the topic that it meant at that time.
+    pub inputs: BTreeMap<String, String>,
 }
 
 /// The names in the records of a topic that has no schema.
@@ -113,6 +165,26 @@ pub struct Sample {
     pub fields: BTreeSet<String>,
     /// The fields of Debezium's keys, in their order.
     pub key: Vec<String>,
+}
+
+/// The size of all partitions of a topic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TopicSize {
+    /// Its records, including those that later ones have replaced.
+    pub records: u64,
+    /// Their bytes, as they are stored.
+    pub bytes: u64,
+}
+
+/// What the planner has decided from the sizes of a statement's inputs. It is stored with the statement, so
+/// that every start derives the same plan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Choices {
+    /// The partitions of its operators over tables, and with the option `partitions` of all its internal
+    /// topics. `None` if they all follow its inputs.
+    pub width: Option<i32>,
+    /// The tables that are joined only after the other rows are grouped.
+    pub small_tables: BTreeSet<String>,
 }
 
 /// A table of a database that a statement keeps up to date.

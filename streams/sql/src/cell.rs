@@ -2,6 +2,7 @@
 
 use crate::column::{Column, ColumnType};
 use crate::error::{Span, SqlError, SqlState};
+use crate::expr::CastType;
 use crate::value::json::Member;
 use crate::value::{Arena, Failure, Interval, Value, jsonb, with_arena};
 
@@ -32,6 +33,10 @@ pub enum Cell<'a> {
         micros: i64,
     },
     Jsonb(&'a str),
+    /// In lower case, with four dashes.
+    Uuid(&'a str),
+    /// With the type of its elements.
+    Array(ColumnType, &'a [Option<Cell<'a>>]),
 }
 
 /// Calls `each` with the index and the value of each column. Fails if a value does not fit its column.
@@ -54,12 +59,31 @@ pub fn read_cells(
             let key = (column.field.len(), column.field.as_str());
             let found = members.binary_search_by_key(&key, |(name, _)| (name.len(), *name));
             let member = found.ok().map(|at| members[at].1).filter(|it| it.json != "null");
+            if let (ColumnType::Array(ty), Some(member)) = (column.ty, member) {
+                let all =
+                    elements(member, *ty, arena).ok_or_else(|| misfit(member, column, arena))?;
+                each(index, Some(Cell::Array(*ty, &all)));
+                continue;
+            }
             let cell = member
                 .map(|it| cell(it, column.ty, arena).ok_or_else(|| misfit(it, column, arena)));
             each(index, cell.transpose()?);
         }
         Ok(())
     })
+}
+
+fn elements<'a>(
+    array: Member<'a>,
+    ty: ColumnType,
+    arena: &'a Arena,
+) -> Option<Vec<Option<Cell<'a>>>> {
+    let members = array.value(arena).ok()?.members('[', arena).ok()?;
+    let element = |member: Member<'a>| match member.json {
+        "null" => Some(None),
+        _ => cell(member, ty, arena).map(Some),
+    };
+    members.map(|member| element(member.ok()?)).collect()
 }
 
 fn cell<'a>(member: Member<'a>, ty: ColumnType, arena: &'a Arena) -> Option<Cell<'a>> {
@@ -91,6 +115,7 @@ fn cell<'a>(member: Member<'a>, ty: ColumnType, arena: &'a Arena) -> Option<Cell
         (ColumnType::Numeric, Some(number @ Value::Number(_))) => Cell::Numeric(text(number)?),
         // Clients in C would silently cut the text at a zero byte.
         (ColumnType::Text, Some(Value::Text(text))) if !text.contains('\0') => Cell::Text(text),
+        (ColumnType::Uuid, _) => Cell::Uuid(text(CastType::Uuid.cast(value?, false, arena).ok()?)?),
         (ColumnType::Interval, _) => {
             let interval = value?.to_interval()?;
             let Interval { months, days, micros } = interval;

@@ -6,7 +6,7 @@ use vltava_schemas::Type;
 
 use crate::ast::{Name, TypeName};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::CastType;
+use crate::expr::{Cast, CastType};
 use crate::value::{OwnedValue, Value, with_arena};
 
 /// A type of PostgreSQL.
@@ -26,25 +26,30 @@ pub enum ColumnType {
     TimestampTz,
     Interval,
     Jsonb,
-    /// Only a parameter has this type. An array in a result is `Jsonb`.
+    Uuid,
+    /// It has one dimension. An array of JSON is `Jsonb`, and so is each array in a result before dialect 3.
     Array(&'static ColumnType),
 }
 
-/// Each type with its name, its OID, and the OID of its arrays.
-static TYPES: [(ColumnType, &str, u32, u32); 13] = [
-    (ColumnType::Jsonb, "jsonb", 3802, 3807),
-    (ColumnType::Boolean, "boolean", 16, 1000),
-    (ColumnType::SmallInt, "smallint", 21, 1005),
-    (ColumnType::Integer, "integer", 23, 1007),
-    (ColumnType::BigInt, "bigint", 20, 1016),
-    (ColumnType::Real, "real", 700, 1021),
-    (ColumnType::Double, "double precision", 701, 1022),
-    (ColumnType::Numeric, "numeric", 1700, 1231),
-    (ColumnType::Text, "text", 25, 1009),
-    (ColumnType::Date, "date", 1082, 1182),
-    (ColumnType::Timestamp, "timestamp without time zone", 1114, 1115),
-    (ColumnType::TimestampTz, "timestamp with time zone", 1184, 1185),
-    (ColumnType::Interval, "interval", 1186, 1187),
+/// A type with its name, the name of its arrays, its OID, and the OID of its arrays.
+type Row = (ColumnType, &'static str, &'static str, u32, u32);
+
+#[rustfmt::skip]
+static TYPES: [Row; 14] = [
+    (ColumnType::Jsonb, "jsonb", "jsonb[]", 3802, 3807),
+    (ColumnType::Boolean, "boolean", "boolean[]", 16, 1000),
+    (ColumnType::SmallInt, "smallint", "smallint[]", 21, 1005),
+    (ColumnType::Integer, "integer", "integer[]", 23, 1007),
+    (ColumnType::BigInt, "bigint", "bigint[]", 20, 1016),
+    (ColumnType::Real, "real", "real[]", 700, 1021),
+    (ColumnType::Double, "double precision", "double precision[]", 701, 1022),
+    (ColumnType::Numeric, "numeric", "numeric[]", 1700, 1231),
+    (ColumnType::Text, "text", "text[]", 25, 1009),
+    (ColumnType::Date, "date", "date[]", 1082, 1182),
+    (ColumnType::Timestamp, "timestamp without time zone", "timestamp without time zone[]", 1114, 1115),
+    (ColumnType::TimestampTz, "timestamp with time zone", "timestamp with time zone[]", 1184, 1185),
+    (ColumnType::Interval, "interval", "interval[]", 1186, 1187),
+    (ColumnType::Uuid, "uuid", "uuid[]", 2950, 2951),
 ];
 
 impl ColumnType {
@@ -53,14 +58,33 @@ impl ColumnType {
         TYPES.iter().map(|row| row.0)
     }
 
-    /// An array has the row of `jsonb`, which is what its values are.
-    fn row(self) -> &'static (Self, &'static str, u32, u32) {
-        TYPES.iter().find(|row| row.0 == self).unwrap_or(&TYPES[0])
+    /// An array has the row of its elements.
+    fn row(self) -> &'static Row {
+        TYPES.iter().find(|row| row.0 == self.element()).unwrap_or(&TYPES[0])
+    }
+
+    /// The type of the elements of an array, or else the type itself.
+    #[must_use]
+    pub fn element(self) -> Self {
+        if let Self::Array(element) = self { *element } else { self }
+    }
+
+    pub(crate) fn is_integer(self) -> bool {
+        matches!(self, Self::SmallInt | Self::Integer | Self::BigInt)
+    }
+
+    pub(crate) fn is_number(self) -> bool {
+        self.is_integer() || matches!(self, Self::Numeric | Self::Real | Self::Double)
+    }
+
+    /// Whether it is a date or a timestamp.
+    pub(crate) fn is_time(self) -> bool {
+        matches!(self, Self::Date | Self::Timestamp | Self::TimestampTz)
     }
 
     /// Its number in PostgreSQL's catalog.
     pub fn oid(self) -> u32 {
-        if let Self::Array(element) = self { element.row().3 } else { self.row().2 }
+        if let Self::Array(_) = self { self.row().4 } else { self.row().3 }
     }
 
     /// The inverse of [`Self::oid`].
@@ -68,14 +92,24 @@ impl ColumnType {
         Self::scalars().flat_map(|ty| [ty, ty.array()]).find(|ty| ty.oid() == oid)
     }
 
-    /// Its name in a cast, which is also the name that PostgreSQL prints. An array is cast to `jsonb`.
+    /// Its name in a cast, which is also the name that PostgreSQL prints.
     pub fn name(self) -> &'static str {
-        self.row().1
+        if let Self::Array(_) = self { self.row().2 } else { self.row().1 }
     }
 
-    /// Its name in `pg_type`.
+    /// Its name, as if it were written at a place.
+    pub(crate) fn written(self, span: Span) -> TypeName {
+        TypeName { name: Name { text: self.name().to_owned(), span }, args: Vec::new() }
+    }
+
+    /// The cast to it.
+    pub(crate) fn cast(self) -> Cast {
+        Cast::named(&self.written(Span::default())).expect("each type has a cast")
+    }
+
+    /// Its name in `pg_type`, or that of its elements.
     pub fn internal_name(self) -> &'static str {
-        match self {
+        match self.element() {
             Self::Boolean => "bool",
             Self::SmallInt => "int2",
             Self::Integer => "int4",
@@ -84,7 +118,7 @@ impl ColumnType {
             Self::Double => "float8",
             Self::Timestamp => "timestamp",
             Self::TimestampTz => "timestamptz",
-            _ => self.name(),
+            other => other.name(),
         }
     }
 
@@ -98,6 +132,19 @@ impl ColumnType {
         let [own, other] = [self, other].map(|ty| numbers.iter().position(|it| *it == ty));
         let wider = numbers[own?.max(other?)];
         Some(if wider == Self::Real { Self::Double } else { wider })
+    }
+
+    /// The type to which PostgreSQL casts both, if there is one.
+    pub(crate) fn common(self, other: Self) -> Option<Self> {
+        match (self, other) {
+            (Self::Array(own), Self::Array(other)) => own.common(*other).map(Self::array),
+            (Self::Real, ty) | (ty, Self::Real) if ty.is_number() && ty != Self::Double => {
+                Some(Self::Real)
+            }
+            (Self::Date, ty) | (ty, Self::Date) if ty.is_time() => Some(ty),
+            _ if self != other && self.is_time() && other.is_time() => Some(Self::TimestampTz),
+            _ => self.wider(other),
+        }
     }
 
     /// The type of its arrays.
@@ -127,6 +174,7 @@ impl ColumnType {
             CastType::Date => Self::Date,
             CastType::Interval => Self::Interval,
             CastType::Json => Self::Jsonb,
+            CastType::Uuid => Self::Uuid,
         })
     }
 
@@ -150,8 +198,10 @@ impl ColumnType {
 /// What is known of the values of a column, and of their parts. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub enum Shape {
-    /// They may have any type.
+    /// They may have any type of JSON.
     Unknown,
+    /// They may also be times, because they are computed from such values.
+    Uncertain,
     /// NULL, or a parameter without a type. It takes the type of the values beside it.
     Null,
     /// Values of one type.
@@ -201,7 +251,17 @@ impl Shape {
     }
 
     pub(crate) fn known_type(&self) -> Option<ColumnType> {
-        (!matches!(self, Self::Unknown | Self::Null)).then(|| self.column_type())
+        (!matches!(self, Self::Unknown | Self::Uncertain | Self::Null)).then(|| self.column_type())
+    }
+
+    pub(crate) fn scalar(&self) -> Option<ColumnType> {
+        if let Self::Scalar(ty) = self { Some(*ty) } else { None }
+    }
+
+    /// Whether a value may be a date, a timestamp or an interval.
+    pub(crate) fn may_be_time(&self) -> bool {
+        let is_time = |ty: ColumnType| ty.is_time() || ty == ColumnType::Interval;
+        matches!(self, Self::Uncertain) || self.scalar().is_some_and(is_time)
     }
 
     pub(crate) fn array(self) -> Self {
@@ -209,7 +269,11 @@ impl Shape {
     }
 
     pub(crate) fn element(&self) -> Self {
-        if let Self::Collection(element) = self { Self::clone(element) } else { Self::Unknown }
+        match self {
+            Self::Collection(element) => Self::clone(element),
+            Self::Scalar(ColumnType::Array(element)) => Self::Scalar(**element),
+            _ => Self::Unknown,
+        }
     }
 
     pub(crate) fn field(&self, name: &str) -> Self {
@@ -219,12 +283,12 @@ impl Shape {
 
     /// The shape of the values of both.
     pub(crate) fn unite(self, other: Self) -> Self {
+        let open =
+            if self.may_be_time() || other.may_be_time() { Self::Uncertain } else { Self::Unknown };
         match (self, other) {
             (Self::Null, shape) | (shape, Self::Null) => shape,
-            (Self::Scalar(one), Self::Scalar(other)) => {
-                one.wider(other).map_or(Self::Unknown, Self::Scalar)
-            }
-            _ => Self::Unknown,
+            (Self::Scalar(one), Self::Scalar(other)) => one.wider(other).map_or(open, Self::Scalar),
+            _ => open,
         }
     }
 }
@@ -270,10 +334,10 @@ impl Argument {
     /// Casts the text to the type.
     pub(crate) fn value(&self) -> Result<OwnedValue, SqlError> {
         let Some(text) = &self.text else { return Ok(OwnedValue::new(Value::Null)) };
-        let name = Name { text: self.ty.name().to_owned(), span: Span::default() };
-        let to = CastType::named(&TypeName { name, args: Vec::new() })?;
+        let to =
+            if let ColumnType::Array(_) = self.ty { ColumnType::Jsonb } else { self.ty }.cast();
         let value =
-            with_arena(|arena| to.cast(Value::Text(text), false, arena).map(OwnedValue::new));
+            with_arena(|arena| to.apply(Value::Text(text), false, arena).map(OwnedValue::new));
         value.map_err(|failure| {
             SqlError::new(
                 Span::default(),

@@ -8,22 +8,23 @@ use std::sync::atomic::AtomicBool;
 use vltava_protocol::ids::RESULTS_PREFIX;
 use vltava_schemas::Schema;
 use vltava_streams::log_access::schemas::Registered;
-use vltava_streams::{BuildError, Site, Timestamp, Topology};
+use vltava_streams::{BuildError, OnError, Site, Start, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Name, Query, Target};
-use crate::catalog::{Catalog, Sample};
+use crate::catalog::{Catalog, Choices, Sample, View};
 use crate::column::{Argument, ColumnType, Shape};
 use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
 use crate::lower::{Direct, StoreShape, WEIGHTED_SHUFFLE, constant_rows, lower, share};
 use crate::pg_catalog::TableColumns;
+use crate::pg_catalog::names::without_schemas;
 use crate::plan::index::{KeyConditions, LookupKeys, key_columns};
 use crate::plan::options::Options;
 use crate::plan::prepared::{Inferred, Purpose, Signature};
 use crate::plan::table_columns;
 use crate::plan::tree::weighted::Weighted;
 use crate::plan::tree::{NamedFields, Node, Op, Reading, Source, Tree};
-use crate::plan::{Bound, Input, bind_pipeline, bind_query};
+use crate::plan::{Bound, Input, bind_pipeline, bind_query, quoted};
 use crate::value::{Cutoff, Failure, Value, with_arena};
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
@@ -72,6 +73,8 @@ pub struct Plan {
     pub constant: Option<Vec<Vec<u8>>>,
     /// Whether its rows can return to a task through internal topics.
     has_cycle: bool,
+    /// For each stream, the stores that can keep a row for each of its records.
+    pub(crate) growing: BTreeMap<String, Vec<String>>,
     name: String,
     /// See [`CreatePipeline::words`].
     words: String,
@@ -90,6 +93,8 @@ pub struct Writes {
     pub prefix: Option<String>,
     /// Whether the result is a table: a record replaces the previous one with its key, and a null deletes it.
     pub is_table: bool,
+    /// Whether that table is a materialized view.
+    pub is_view: bool,
     /// The topic for records that fail: the option `errors`, or `<pipeline>.errors`.
     pub errors: String,
     /// The topic for late records, if it is not `errors`.
@@ -125,6 +130,7 @@ pub enum Fallback {
 impl Plan {
     /// Binds a pipeline.
     pub fn of_pipeline(create: &CreatePipeline, catalog: &dyn Catalog) -> Result<Self, SqlError> {
+        let create = &*without_schemas(create, catalog)?;
         let topic = match &create.target {
             Target::Topic(topic) => Some(topic.text.clone()),
             Target::Database { .. } | Target::Worker(_) => None,
@@ -142,7 +148,8 @@ impl Plan {
             )
             .with_state(SqlState::FeatureNotSupported));
         }
-        Ok(Self { words: create.words.clone(), ..plan })
+        let writes = Writes { is_view: create.view.is_some(), ..plan.writes };
+        Ok(Self { words: create.words.clone(), writes, ..plan })
     }
 
     /// Binds a query. `now` is the value of `now()`. Its topology writes to [`QUERY_RESULT`] and
@@ -181,7 +188,7 @@ impl Plan {
         // The first rows of a query that does not end are a table, whose changes have no limit.
         let is_ranked = emit_changes && !query.order_by.is_empty();
         let limit = limit.filter(|_| !is_ranked).map(|(limit, _)| limit);
-        let span = bound.tree.root.span;
+        let span = bound.tree.uses.views.place(bound.tree.root.span);
         let table_columns = Arc::new(table_columns::find(&bound.tree, now, catalog)?);
         Ok(Self {
             limit,
@@ -199,6 +206,7 @@ impl Plan {
             worker: tree.uses.push.as_ref().map(|(worker, _)| worker.clone()),
             prefix: output.topic.map(|slot| tree.columns[slot].prefix.clone()),
             is_table: output.table.is_some(),
+            is_view: false,
             errors: options.errors.clone(),
             late: options.late.clone().filter(|late| *late != options.errors),
             others: tree.uses.topics.clone(),
@@ -206,6 +214,7 @@ impl Plan {
         let columns =
             output.fields.iter().map(|(name, _)| name.as_deref().unwrap_or("*").to_owned());
         let slots = output.fields.iter().map(|it| it.1).chain(output.time).chain(output.headers);
+        let in_statement = |it: &Name| Name { span: tree.uses.views.place(it.span), ..it.clone() };
         let mut plan = Self {
             reads,
             writes,
@@ -215,7 +224,7 @@ impl Plan {
             secrets: tree.uses.secrets.clone(),
             schemas: tree.uses.schemas.clone(),
             new_schema: tree.uses.new_schema.clone(),
-            calls: tree.uses.calls.clone(),
+            calls: tree.uses.calls.iter().map(in_statement).collect(),
             stores: Vec::new(),
             needs_order: false,
             has_partials: false,
@@ -224,6 +233,7 @@ impl Plan {
             limit: None,
             constant: None,
             has_cycle: false,
+            growing: BTreeMap::new(),
             name: name.to_owned(),
             words: String::new(),
             tree: Arc::new(tree),
@@ -245,6 +255,7 @@ impl Plan {
         let lowered = lower(&plan.tree, name, &plan.target(name));
         let program = lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
         plan.needs_order = lowered.needs_order;
+        plan.growing = lowered.growing;
         plan.has_partials = lowered.has_partials && plan.tree.combines_groups;
         if let Some(tree) = share(&plan.tree, lowered.occurrences) {
             let shared = lower(&tree, name, &plan.target(name));
@@ -267,9 +278,19 @@ impl Plan {
         self.tree.output.value_encoder.as_ref().map(|encoder| encoder.registered())
     }
 
+    /// Where it begins to read its streams. Tables are always read from their beginning.
+    pub fn start(&self) -> Start {
+        self.tree.options.start
+    }
+
     /// The declarations that it was bound with, by the names that it has for them.
     pub fn tables(&self) -> &BTreeMap<String, Declaration> {
         &self.tree.uses.tables
+    }
+
+    /// The plain views that it has expanded, also within other views, by their names.
+    pub fn views(&self) -> &BTreeMap<String, View> {
+        &self.tree.uses.views.all
     }
 
     /// The parts of [samples](Catalog::sample) that it was bound with, by their topics.
@@ -277,12 +298,41 @@ impl Plan {
         &self.tree.uses.samples
     }
 
+    /// What it has decided from the sizes of its inputs. Bind it again with [these](Catalog::choices).
+    pub fn choices(&self) -> &Choices {
+        &self.tree.uses.choices
+    }
+
+    /// What the author of a materialized view should know about its streams, as sentences.
+    pub fn notes(&self) -> Vec<String> {
+        if !self.writes.is_view {
+            return Vec::new();
+        }
+        let growing = self.growing.iter().map(|(topic, stores)| {
+            format!(
+                "These stores can grow with each record of {topic}: {}. To bound them, read (SELECT * FROM \
+                 {} WHERE _time > now() - INTERVAL '7 days') instead.",
+                stores.join(", "),
+                quoted(topic)
+            )
+        });
+        let streams = self.reads.iter().filter(|it| !it.is_table).map(|it| it.topic.as_str());
+        let streams = streams.collect::<Vec<_>>().join(", ");
+        let retention = (!streams.is_empty()).then(|| {
+            format!(
+                "The view keeps the records that retention deletes from {streams}, and then differs from \
+                 its query."
+            )
+        });
+        growing.chain(retention).collect()
+    }
+
     /// The warnings that need no records.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let order =
             "ORDER BY without LIMIT has no effect here, because the rows of a table have no order";
         let order = self.tree.uses.ignores_order.then(|| order.to_owned());
-        order.into_iter().chain(self.tree.uses.other_key.clone()).collect()
+        order.into_iter().chain(self.tree.uses.warnings.clone()).collect()
     }
 
     pub(crate) fn named_fields(&self) -> &NamedFields {
@@ -292,7 +342,9 @@ impl Plan {
     /// A new topology with this name. With `target`, it writes its results there instead of to
     /// [`Writes::topic`].
     pub fn topology(&self, name: &str, target: Option<&str>) -> Topology {
-        lower(&self.tree, name, target.unwrap_or(&self.target(name))).topology
+        let topology = lower(&self.tree, name, target.unwrap_or(&self.target(name))).topology;
+        let on_error = self.tree.options.on_error.map_or(OnError::Fail, |(on_error, _)| on_error);
+        if self.writes.is_view { topology.of_view(on_error) } else { topology }
     }
 
     /// The same query, after a run has returned [`RunError::Repeat`](crate::run::RunError::Repeat).
@@ -330,11 +382,16 @@ impl Plan {
         self.tree.uses.names_types
     }
 
-    /// Whether the stores of both plans have the same names and shapes.
+    /// Whether the stores of both plans have the same names, shapes and partitions.
     pub fn has_stores_of(&self, other: &Self) -> bool {
         let [own, others] =
             [self, other].map(|plan| plan.stores.iter().map(|it| (&it.name, &it.shape)));
-        own.eq(others)
+        own.eq(others) && self.widths() == other.widths()
+    }
+
+    /// The partitions of its operators over tables and over streams, unless they follow its inputs.
+    fn widths(&self) -> [Option<i32>; 2] {
+        [self.choices().width, self.tree.options.partitions.map(|(count, _)| count)]
     }
 
     /// Checks that the state of `old` means the same to this statement, in what the shapes of their stores do
@@ -342,6 +399,9 @@ impl Plan {
     pub fn check_state_of(&self, old: &Self) -> Result<(), String> {
         if self.stores.iter().any(|store| store.shape == WEIGHTED_SHUFFLE) {
             self.check_rows_of(old)?;
+        }
+        if self.widths() != old.widths() {
+            return Err("that state has another number of partitions".to_owned());
         }
         let (before, now) = (old.tree.options.grace, self.tree.options.grace);
         // Stored timers include the grace period. In event time only the clocks do, which must not go back.
@@ -439,9 +499,28 @@ impl Plan {
         self.calls.iter().map(|name| &name.text).chain(&self.writes.worker)
     }
 
+    /// The declaration with the types and the key of its table. Only a statement of dialect 3 has one, and
+    /// only if it writes a table to a topic.
+    pub fn declaration(&self) -> Option<&Declaration> {
+        self.tree.uses.result.as_ref()
+    }
+
     /// The names of the columns that make up the key of its table, if it writes them all.
     pub fn key_columns(&self) -> Option<Vec<String>> {
         key_columns(&self.tree.output, &self.tree.columns)
+    }
+
+    /// For each of [`Self::columns`], the type that all its values certainly have. It is `None` before
+    /// dialect 3, for a `*`, for JSON, and for a value that is computed from JSON in a way that leaves its
+    /// type open.
+    pub fn column_types(&self) -> &[Option<ColumnType>] {
+        &self.tree.uses.column_types
+    }
+
+    /// Of a new pipeline in dialect 3: each part that would mean something else in dialect 2, with its place.
+    pub fn changes_of_meaning(&self) -> impl ExactSizeIterator<Item = String> {
+        let all = self.tree.uses.changes.iter();
+        all.map(|((line, column), change)| format!("line {line}, column {column}: {change}"))
     }
 
     /// The columns that it writes, unless it has a `*`.
@@ -459,6 +538,16 @@ impl Plan {
     pub fn lookup_keys(&self, topic: &str) -> Option<Result<LookupKeys, String>> {
         let conditions = KeyConditions::of(&self.tree, topic)?.ok()?;
         Some(with_arena(|arena| conditions.keys(&[], arena)).map_err(|it| it.to_string()))
+    }
+
+    /// Whether a query needs only the current rows of a topic with an index, and none of its history.
+    pub fn reads_only_rows(&self, topic: &str) -> bool {
+        self.tree.root.all().into_iter().all(|node| match &*node.source {
+            Source::Scan { topic: own, record, .. } if own == topic => {
+                self.tree.columns[*record].index.is_some()
+            }
+            _ => true,
+        })
     }
 
     /// The timestamp before which a query ignores the records of a topic, so the caller need not read them.
@@ -503,6 +592,7 @@ impl Plan {
                 if texts.is_empty() { "all".to_owned() } else { texts.join(", ") }
             ));
         }
+        lines.extend(self.choices().width.map(|width| format!("runs with partitions = {width}")));
         for node in root.all() {
             if let Source::Weighted(Weighted::Join(join)) = &*node.source
                 && join.keys[0].slots.is_empty()
@@ -530,7 +620,8 @@ impl Plan {
             lines.extend(self.explain_since(&read.topic));
         }
         lines.extend(self.calls.iter().map(|name| format!("calls the worker {}", name.text)));
-        let Writes { topic, worker, prefix, is_table, errors, late, others } = &self.writes;
+        let Writes { topic, worker, prefix, is_table, is_view: _, errors, late, others } =
+            &self.writes;
         let kind = if *is_table { "table" } else { "stream" };
         let columns = self.columns.join(", ");
         let database =
@@ -557,6 +648,7 @@ impl Plan {
             let colon = if aggregates.is_empty() { "" } else { ": " };
             lines.push(format!("keeps {name}: {shape}{colon}{}", aggregates.join(", ")));
         }
+        lines.extend(self.notes());
         format!("{}\n\n{}", lines.join("\n"), self.topology(&self.name, None).explain())
     }
 }

@@ -1,12 +1,22 @@
 //! What `CREATE TABLE` says about a topic. Its stored form is the text of that statement.
 
+mod derived;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::ast::{CreateTable, Expr, ExprKind, Name, Statement, TypeName};
 use crate::debezium::{Logical, Logicals};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::CastType;
+use crate::expr::{Cast, CastType};
+pub(crate) use derived::ResultTable;
+use derived::{DERIVED, ONE_ROW, OTHER_COLUMNS};
+
+/// The type of a column that is read like a field of JSON, without a cast.
+pub(crate) const ANY: &str = "any";
+/// The columns that every table has.
+const RECORD_PARTS: [&str; 7] =
+    ["_key", "_time", "_value", "_headers", "_topic", "_partition", "_offset"];
 
 /// The most bytes of a declaration's text. Each statement that reads the table stores a copy.
 const BYTES_MAX: usize = 16 << 10;
@@ -14,10 +24,14 @@ const BYTES_MAX: usize = 16 << 10;
 const NAME_BYTES_MAX: usize = 249;
 
 /// Each option but `topic`, with its values.
-const OPTIONS: [(&str, &[&str]); 3] = [
+const OPTIONS: [(&str, &[&str]); 7] = [
+    (DERIVED.0, &[DERIVED.1]),
+    (ONE_ROW.0, &[ONE_ROW.1]),
+    (OTHER_COLUMNS.0, &[OTHER_COLUMNS.1]),
     ("decimals", &["base64", "string"]),
     ("envelope", &["debezium"]),
     ("key_format", &["int32", "int64"]),
+    ("uuids", &["checked"]),
 ];
 
 /// How the records of a topic are read as the rows of a table. It is displayed as its statement.
@@ -46,15 +60,16 @@ impl Declaration {
             table.set(name, value)?;
         }
         for (Name { text, span }, ty) in &create.columns {
-            let parts = ["_key", "_time", "_value", "_headers", "_topic", "_partition", "_offset"];
-            if parts.contains(&&**text) {
+            if RECORD_PARTS.contains(&&**text) {
                 return Err(SqlError::new(
                     *span,
                     format!("every table has {text}"),
                     "leave it out",
                 ));
             }
-            CastType::named(&cast_to(ty))?;
+            if ty.name.text != ANY || !ty.args.is_empty() {
+                Cast::named(&table.cast_to(ty))?;
+            }
             table.columns.push((text.clone(), ty.clone()));
         }
         for Name { text, span } in &create.primary_key {
@@ -117,7 +132,7 @@ impl Declaration {
         }
         let Some((option, values)) = OPTIONS.iter().find(|it| name.text.eq_ignore_ascii_case(it.0))
         else {
-            let help = "the options are topic, envelope, decimals and key_format";
+            let help = "the options are topic, envelope, decimals, key_format, uuids, other_columns and rows";
             return Err(SqlError::new(
                 name.span,
                 format!("a table has no option {}", name.text),
@@ -136,6 +151,41 @@ impl Declaration {
         self.options.iter().find(|it| it.0 == name).map(|it| it.1)
     }
 
+    /// The type to which a declared column is cast. A text is never shortened, and a time is not rounded. In
+    /// release 1.1, `uuid` is a text, so a declaration needs an option for the type.
+    pub(crate) fn cast_to(&self, declared: &TypeName) -> TypeName {
+        let name = &*declared.name.text;
+        let (element, brackets) = name.split_at(name.find('[').unwrap_or(name.len()));
+        let text = match element {
+            "uuid" if self.option("uuids").is_some() || !brackets.is_empty() => element,
+            "char" | "character" | "character varying" | "varchar" | "uuid" | "time" | "timetz" => {
+                "text"
+            }
+            "timestamp" | "timestamptz" => element,
+            _ => return declared.clone(),
+        };
+        let name = Name { text: format!("{text}{brackets}"), span: declared.name.span };
+        TypeName { name, args: Vec::new() }
+    }
+
+    /// The names and the types of its columns.
+    pub fn columns(&self) -> impl Iterator<Item = (&str, String)> {
+        self.columns.iter().map(|(name, ty)| {
+            let args: Vec<_> = ty.args.iter().map(u32::to_string).collect();
+            let args =
+                if args.is_empty() { String::new() } else { format!("({})", args.join(", ")) };
+            let element = ty.element();
+            let brackets = if element.is_some() { "[]" } else { "" };
+            (name.as_str(), format!("{}{args}{brackets}", element.as_ref().unwrap_or(ty).name.text))
+        })
+    }
+
+    /// Whether it has a type or an option that needs dialect 3. Release 1.1 cannot parse such a declaration.
+    pub fn has_new_types(&self) -> bool {
+        ["uuids", DERIVED.0, ONE_ROW.0, OTHER_COLUMNS.0].iter().any(|it| self.option(it).is_some())
+            || self.columns.iter().any(|(_, ty)| ty.element().is_some() || ty.name.text == ANY)
+    }
+
     /// Whether the records are Debezium's change events.
     pub fn has_envelope(&self) -> bool {
         self.option("envelope").is_some()
@@ -148,7 +198,7 @@ impl Declaration {
 
     /// Whether the table has only its declared columns. With an envelope, it has all those of its rows.
     pub(crate) fn has_all_columns(&self) -> bool {
-        !self.columns.is_empty() && !self.has_envelope()
+        !self.columns.is_empty() && !self.has_envelope() && !self.options.contains(&OTHER_COLUMNS)
     }
 
     /// `None` if the records are read like those of any topic.
@@ -160,7 +210,7 @@ impl Declaration {
                 Some(4..=6) | None => 1_000,
                 Some(_) => 1,
             };
-            let logical = match CastType::named(&cast_to(ty)).ok()? {
+            let logical = match CastType::named(&self.cast_to(ty)).ok()? {
                 CastType::Decimal(digits) if self.option("decimals") != Some("string") => {
                     Logical::Decimal(digits.map(|(_, scale)| scale))
                 }
@@ -189,18 +239,6 @@ pub(crate) struct Decoding {
     pub(crate) key_bytes: Option<usize>,
 }
 
-/// The type to which a declared column is cast. A text is never shortened, and a time is not rounded.
-pub(crate) fn cast_to(declared: &TypeName) -> TypeName {
-    let text = match &*declared.name.text {
-        "char" | "character" | "character varying" | "varchar" | "uuid" | "time" | "timetz" => {
-            "text"
-        }
-        name @ ("timestamp" | "timestamptz") => name,
-        _ => return declared.clone(),
-    };
-    TypeName { name: Name { text: text.to_owned(), span: declared.name.span }, args: Vec::new() }
-}
-
 fn check_unique(mut names: impl Iterator<Item = (String, Span)>) -> Result<(), SqlError> {
     let mut seen = BTreeSet::new();
     names.find(|(name, _)| !seen.insert(name.clone())).map_or(Ok(()), |(name, span)| {
@@ -216,10 +254,9 @@ fn quoted(name: &str) -> String {
 impl fmt::Display for Declaration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |all: Vec<String>| (!all.is_empty()).then(|| format!("({})", all.join(", ")));
-        let columns = self.columns.iter().map(|(name, ty)| {
-            let args = list(ty.args.iter().map(u32::to_string).collect()).unwrap_or_default();
+        let columns = self.columns().map(|(name, ty)| {
             let constraint = if self.not_null.contains(name) { " NOT NULL" } else { "" };
-            format!("{} {}{args}{constraint}", quoted(name), ty.name.text)
+            format!("{} {ty}{constraint}", quoted(name))
         });
         let key = list(self.primary_key.iter().map(|name| quoted(name)).collect());
         write!(f, "CREATE TABLE {} ", quoted(&self.name))?;

@@ -15,6 +15,7 @@ mod operators;
 mod patterns;
 #[cfg(test)]
 mod tests;
+mod typing;
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,12 +28,13 @@ use crate::value::{Arena, Decimal, Failure, Fields, OwnedValue, Value, with_aren
 
 use aggregate::AGGREGATES;
 pub(crate) use aggregate::{Accumulator, Aggregate, Totals};
-pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted};
-pub(crate) use cast::{Type as CastType, to_bool};
-pub(crate) use compile::{Binding, Scope, compile, constant, no_parameter};
+pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted, symbol};
+pub(crate) use cast::{Cast, Type as CastType, to_bool};
+pub(crate) use compile::{Binding, Scope, compile, constant, misplaced_now, no_parameter};
 pub(crate) use compose::{Comparison, LowerBound, OneOf};
 pub(crate) use functions::{Param, param_of};
 pub(crate) use operators::{add, multiply};
+pub(crate) use typing::{Operation, Typing};
 
 /// Most expressions need no deeper stack. Theirs is on the thread's.
 const SMALL_STACK: usize = 6;

@@ -26,6 +26,7 @@
 //! plan                   resolves names, and checks what a statement means
 //! lower                  turns a plan into operators
 //! compile                both together: what a statement reads, writes and keeps
+//! view                   checks the definition of a plain view
 //! run                    runs a plan in memory, over records that the caller reads
 //! write                  the records of INSERT and DELETE
 //! ```
@@ -49,11 +50,12 @@ mod rules;
 pub mod run;
 mod syntax;
 mod value;
+mod view;
 pub mod write;
 
 pub use catalog::{
-    Catalog, DIALECT, DatabaseTable, FIRST_DIALECT, SECRET_DENIED, Sample, StatementOrigin,
-    TopicInfo,
+    Catalog, Choices, DIALECT, DatabaseTable, FIRST_DIALECT, SECOND_DIALECT, SECRET_DENIED, Sample,
+    StatementOrigin, TopicInfo, TopicSize, View,
 };
 pub use cell::{Cell, read_cells};
 pub use column::{Argument, Column, ColumnType, Shape};
@@ -63,9 +65,11 @@ pub use error::{Span, SqlError, SqlState};
 pub use expr::{Expression, FunctionInfo, functions};
 pub use lower::{SORT_HEADER, StoreShape};
 pub use pg_catalog::is_catalog_topic;
-pub use pg_catalog::names::without_schema;
+pub use pg_catalog::names::{existing_name, without_schema};
 pub use plan::Input;
 pub use plan::index::LookupKeys;
 pub use plan::prepared::Signature;
 pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
+pub use value::array::{quoted_element, text_elements};
 pub use value::free_thread_buffers;
+pub use view::view_statement;

@@ -22,6 +22,7 @@ mod pattern;
 mod reader;
 mod shared;
 mod special;
+mod spelling;
 mod top;
 mod totals;
 mod weighted;
@@ -89,6 +90,8 @@ pub(crate) struct Lowered {
     pub(crate) occurrences: Vec<Occurrence>,
     pub(crate) needs_order: bool,
     pub(crate) has_partials: bool,
+    /// See [`Lowering::growing`].
+    pub(crate) growing: BTreeMap<String, Vec<String>>,
 }
 
 type Records = BoxedStream<Raw, Raw>;
@@ -136,6 +139,8 @@ struct Lowering<'t> {
     needs_order: bool,
     /// Whether a group over a stream gets partial states.
     has_partials: bool,
+    /// For each stream, the stores that can keep a weighted row for each of its records forever.
+    growing: BTreeMap<String, Vec<String>>,
     /// The sources so far that could be shared, and whether the current node is an input of a repeated one.
     occurrences: Vec<Occurrence>,
     is_in_repetition: bool,
@@ -158,6 +163,7 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
         reads_time: false,
         needs_order: false,
         has_partials: false,
+        growing: BTreeMap::new(),
         occurrences,
         is_in_repetition: false,
         forks,
@@ -167,14 +173,15 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     if let Some((sink, _)) = &tree.uses.database {
         app.sink("database", target, sink.clone());
     }
-    let Lowering { stores, texts, occurrences, needs_order, has_partials, .. } = lowering;
+    let Lowering { stores, texts, occurrences, needs_order, has_partials, growing, .. } = lowering;
     let topology =
         app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
-    Lowered { topology, stores, occurrences, needs_order, has_partials }
+    Lowered { topology, stores, occurrences, needs_order, has_partials, growing }
 }
 
 impl Lowering<'_> {
     fn at(&self, span: Span) {
+        let span = self.tree.uses.views.place(span);
         self.app.at(span.line, span.column);
     }
 
@@ -325,6 +332,12 @@ impl Lowering<'_> {
             time = time.idle_after(idle);
         }
         time.rejects_to(&options.errors).boxed()
+    }
+
+    /// Moves records to the partitions of their keys, in an internal topic with this name.
+    fn repartition(&self, records: Records, name: &str) -> Records {
+        let records = records.repartition(name);
+        self.tree.options.partitions.iter().map(|it| it.0).fold(records, Records::partitions)
     }
 
     fn late(&self) -> &str {

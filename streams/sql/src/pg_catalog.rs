@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value as Json, json};
 use vltava_protocol::record::partitioner::murmur2;
 
+use crate::ast::ObjectKind;
 use crate::catalog::{Catalog, TopicInfo};
 use crate::column::{Column, ColumnType};
 use crate::declaration::Declaration;
@@ -40,16 +41,18 @@ pub(crate) struct Relation {
 /// How the rows of a relation are computed. Each is an array with the values of all columns.
 enum Rows {
     Constant(fn() -> Vec<Json>),
-    PerTable(fn(&Table) -> Json),
+    PerTable(fn(&Table) -> Option<Json>),
     /// It gets the position of a column, from 1.
     PerColumn(fn(&Table, usize, &Column) -> Json),
 }
 
-/// A topic that the user may describe.
+/// A topic or a plain view that the user may describe.
 pub(crate) struct Table {
     pub(crate) oid: u32,
     pub(crate) name: String,
+    /// For a plain view, this is its name.
     pub(crate) topic: String,
+    pub(crate) kind: ObjectKind,
 }
 
 /// The tables whose columns a query lists, each with the columns of `SELECT *`.
@@ -79,19 +82,14 @@ static RELATIONS: [Relation; 9] = [
         columns: "oid bigint, typname text, typnamespace bigint, typtype text, typdelim text, \
             typarray bigint, typinput text",
         rows: Rows::Constant(|| {
-            let row = |ty: ColumnType| {
-                let name = ty.internal_name();
-                json!([
-                    ty.oid(),
-                    name,
-                    CATALOG_OID,
-                    "b",
-                    ",",
-                    ty.array().oid(),
-                    format!("{name}_in")
-                ])
+            let rows = |ty: ColumnType| {
+                let (name, array) = (ty.internal_name(), ty.array().oid());
+                [
+                    json!([ty.oid(), name, CATALOG_OID, "b", ",", array, format!("{name}_in")]),
+                    json!([array, format!("_{name}"), CATALOG_OID, "b", ",", 0, "array_in"]),
+                ]
             };
-            ColumnType::scalars().map(row).collect()
+            ColumnType::scalars().flat_map(rows).collect()
         }),
     },
     Relation {
@@ -99,7 +97,12 @@ static RELATIONS: [Relation; 9] = [
         columns: "oid bigint, relname text, relnamespace bigint, relowner bigint, relam bigint, \
             relkind text, relpersistence text",
         rows: Rows::PerTable(|table| {
-            json!([table.oid, table.name, SCHEMA_OID, OWNER_OID, 0, "r", "p"])
+            let kind = match table.kind {
+                ObjectKind::Table => "r",
+                ObjectKind::View => "v",
+                ObjectKind::MaterializedView => "m",
+            };
+            Some(json!([table.oid, table.name, SCHEMA_OID, OWNER_OID, 0, kind, "p"]))
         }),
     },
     Relation {
@@ -119,14 +122,27 @@ static RELATIONS: [Relation; 9] = [
     Relation {
         name: "information_schema.tables",
         columns: "table_catalog text, table_schema text, table_name text, table_type text",
-        rows: Rows::PerTable(|table| json!([DATABASE, SCHEMA, table.name, "BASE TABLE"])),
+        rows: Rows::PerTable(|table| {
+            let kind = match table.kind {
+                ObjectKind::Table => "BASE TABLE",
+                ObjectKind::View => "VIEW",
+                // The standard has none, so PostgreSQL does not list them here either.
+                ObjectKind::MaterializedView => return None,
+            };
+            Some(json!([DATABASE, SCHEMA, table.name, kind]))
+        }),
     },
     Relation {
         name: "information_schema.columns",
         columns: "table_catalog text, table_schema text, table_name text, column_name text, \
-            ordinal_position integer, is_nullable text, data_type text",
+            ordinal_position integer, is_nullable text, data_type text, udt_name text",
         rows: Rows::PerColumn(|table, position, column| {
-            json!([DATABASE, SCHEMA, table.name, column.name, position, "YES", column.ty.name()])
+            let (ty, own) = (column.ty, column.ty.internal_name());
+            let (name, own) = match ty {
+                ColumnType::Array(_) => ("ARRAY", format!("_{own}")),
+                _ => (ty.name(), own.to_owned()),
+            };
+            json!([DATABASE, SCHEMA, table.name, column.name, position, "YES", name, own])
         }),
     },
 ];
@@ -161,7 +177,9 @@ impl Relation {
     ) -> impl Iterator<Item = String> {
         let rows: Box<dyn Iterator<Item = Json> + '_> = match self.rows {
             Rows::Constant(rows) => Box::new(rows().into_iter()),
-            Rows::PerTable(row) => Box::new(tables(catalog).into_iter().map(move |it| row(&it))),
+            Rows::PerTable(row) => {
+                Box::new(tables(catalog).into_iter().filter_map(move |it| row(&it)))
+            }
             Rows::PerColumn(row) => Box::new(listed.iter().flat_map(move |(table, columns)| {
                 columns.iter().enumerate().map(move |(at, column)| row(table, at + 1, column))
             })),
@@ -188,12 +206,18 @@ pub(crate) fn unsupported(error: SqlError) -> SqlError {
     SqlError { help: help.to_owned(), ..error }.with_state(SqlState::FeatureNotSupported)
 }
 
-/// The visible topics.
+/// The visible topics and plain views, without the topics for the errors of materialized views.
 pub(crate) fn tables(catalog: &dyn Catalog) -> Vec<Table> {
     let mut tables = Vec::new();
     let mut oids = BTreeSet::new();
     let mut spare_oid: u32 = 3 << 29;
-    for topic in catalog.topic_names() {
+    let topics =
+        catalog.topic_names().into_iter().filter_map(|topic| match catalog.view_owning(&topic) {
+            Some(view) => (view == topic).then_some((topic, ObjectKind::MaterializedView)),
+            None => Some((topic, ObjectKind::Table)),
+        });
+    let views = catalog.view_names().into_iter().map(|name| (name, ObjectKind::View));
+    for (topic, kind) in topics.chain(views) {
         // A hash of the name is the same on all nodes, and stays when other topics are created.
         let mut oid = FIRST_TABLE_OID + murmur2(topic.as_bytes()).unsigned_abs() / 2;
         if !oids.insert(oid) {
@@ -202,7 +226,7 @@ pub(crate) fn tables(catalog: &dyn Catalog) -> Vec<Table> {
         }
         let text = catalog.declaration_text(&topic).unwrap_or_default();
         let name = Declaration::name_in(&text).unwrap_or(&topic).to_owned();
-        tables.push(Table { oid, name, topic });
+        tables.push(Table { oid, name, topic, kind });
     }
     tables
 }

@@ -6,17 +6,22 @@
 //! Stores and repartition topics are named by what they contain, never by their place in the statement. So
 //! another statement with the same groups finds their state.
 
+mod advice;
+mod case;
 mod conditions;
 mod correlation;
 mod declared;
 mod fields;
 mod flows;
 mod from;
+mod from_functions;
 mod group;
 pub(crate) mod index;
+pub(crate) mod inference;
 mod join;
 mod join_order;
 mod keys;
+pub(crate) mod materialized;
 pub(crate) mod options;
 mod originals;
 mod outer;
@@ -25,20 +30,26 @@ mod over;
 mod pattern;
 mod pg_catalog;
 pub(crate) mod prepared;
+mod result;
 mod schemas;
 mod scope;
 mod secrets;
 mod select;
+mod shapes;
 mod since;
+mod sizes;
 mod sources;
 pub(crate) mod special;
 mod subquery;
+pub(crate) mod subtotals;
 pub(crate) mod table_columns;
 mod table_join;
 mod tables;
 mod times;
 pub(crate) mod tree;
 pub(crate) mod types;
+pub(crate) mod used_views;
+mod views;
 mod windows;
 mod workers;
 
@@ -55,10 +66,13 @@ use crate::catalog::Catalog;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::Program;
 use crate::rules::Rules;
+pub(crate) use from::quoted;
 use options::Options;
 pub(crate) use originals::has_open_type;
 use prepared::{Purpose, Signature};
+use select::Selected;
 use tree::{Column, Key, KeyForm, Keyed, Member, NamedFields, Node, Op, Slot, Store, Tree, Uses};
+use views::{Expansion, ParsedViews};
 
 /// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
 const RELATIONS_MAX: usize = 64;
@@ -96,8 +110,24 @@ pub(crate) fn bind_pipeline(
     create: &CreatePipeline,
     catalog: &dyn Catalog,
 ) -> Result<Bound, SqlError> {
+    let views = ParsedViews::new();
+    bind_pipeline_with(create, catalog, &views).map_err(|error| views.explain(error))
+}
+
+fn bind_pipeline_with(
+    create: &CreatePipeline,
+    catalog: &dyn Catalog,
+    views: &ParsedViews,
+) -> Result<Bound, SqlError> {
     let options = Options::of_pipeline(&create.name.text, &create.options)?;
-    let mut binder = Binder::new(catalog, Rules::of_pipeline(catalog), options, None);
+    if let Some((_, span)) = options.on_error.filter(|_| create.view.is_none()) {
+        let help = "leave it out: a pipeline always skips the rows that fail";
+        return Err(SqlError::new(span, "only a materialized view has the option on_error", help));
+    }
+    let mut binder = Binder::new(catalog, views, Rules::of_pipeline(catalog), options, None);
+    if create.view.is_some() {
+        binder.begin_view(create)?;
+    }
     if let Some(span) = create.new_syntax {
         binder.check_dialect("this syntax", span)?;
     }
@@ -106,59 +136,86 @@ pub(crate) fn bind_pipeline(
     if let Some((_, span)) = binder.options.emit {
         binder.check_dialect("the option emit", span)?;
     }
-    let selected = binder.query(&create.query, false)?;
+    let mut selected = binder.query(&create.query, false)?;
+    if let Some(view) = &create.view {
+        materialized::name_columns(&mut selected, &view.columns)?;
+    }
     binder.finish(selected, Some(create))
 }
 
 /// The signature is empty unless that is the purpose.
+///
+/// If the operators over streams cannot compute a query that ends, it is bound again as a materialized view
+/// would be. They come first, because they store less, and a `LIMIT` can end their reading.
 pub(crate) fn bind_query<'a>(
     query: &'a Query,
     options: Options,
-    (now, ends): (Timestamp, bool),
+    run: (Timestamp, bool),
     catalog: &'a dyn Catalog,
     purpose: Purpose<'a>,
 ) -> Result<(Bound, Signature), SqlError> {
-    let rules = Rules::of_query(catalog);
-    let mut binder = Binder { purpose, ends, ..Binder::new(catalog, rules, options, Some(now)) };
-    if !matches!(binder.purpose, Purpose::Plain) {
-        binder.with_header = query.selects.iter().map(|select| select.span).collect();
-    }
-    for number in 1..=binder.purpose.parameter_slots() {
-        binder.column(&format!("${number}"));
-        binder.check_size(Span::default(), 0)?;
-    }
-    // The caller limits the rows of a query, and sorts them if it ends.
-    let mut selected = binder.query(query, ends || query.order_by.is_empty())?;
-    let mut signature = Signature::default();
-    match binder.purpose {
-        Purpose::Plain => {}
-        Purpose::Describe(_) => signature = binder.signature(query, &mut selected)?,
-        Purpose::Execute(known, _) | Purpose::Reuse(known) => {
-            binder.expand_stars(known, &mut selected)?;
-        }
-    }
-    binder.uses.work = binder.work;
-    let mut bound = binder.finish(selected, None)?;
-    bound.tree.uses.since = since::of_topics(&bound.tree);
-    Ok((bound, signature))
+    let views = ParsedViews::new();
+    bind_query_with(query, options, run, (catalog, &views), purpose).map_err(|it| views.explain(it))
 }
 
+fn bind_query_with<'a>(
+    query: &'a Query,
+    options: Options,
+    (now, ends): (Timestamp, bool),
+    (catalog, views): (&'a dyn Catalog, &'a ParsedViews),
+    purpose: Purpose<'a>,
+) -> Result<(Bound, Signature), SqlError> {
+    let rules = Rules::of_query(catalog);
+    let new = |options, purpose| Binder {
+        purpose,
+        ends,
+        ..Binder::new(catalog, views, rules, options, Some(now))
+    };
+    let second = (ends && rules.has_materialized_views).then(|| (options.clone(), purpose.clone()));
+    let finish = |mut binder: Binder<'a>, (selected, signature)| {
+        binder.uses.work = binder.work;
+        let mut bound = binder.finish(selected, None)?;
+        bound.tree.uses.since = since::of_topics(&bound.tree);
+        Ok((bound, signature))
+    };
+    let mut binder = new(options, purpose);
+    let error = match binder.answer(query).and_then(|answer| finish(binder, answer)) {
+        Err(error) => error,
+        bound => return bound,
+    };
+    let Some((options, purpose)) = second.filter(|_| materialized::may_avoid(&error)) else {
+        return Err(error);
+    };
+    let mut binder = Binder { has_only_tables: true, ..new(options, purpose) };
+    match binder.answer(query) {
+        Err(_) if binder.needs_streams => Err(error),
+        answer => finish(binder, answer?),
+    }
+}
+
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 struct Binder<'a> {
     catalog: &'a dyn Catalog,
     rules: Rules,
     options: Options,
     purpose: Purpose<'a>,
-    /// The places of each outermost `SELECT` of a prepared query. Its columns may have equal names.
+    /// The places of each outermost `SELECT` of a prepared query or a view. Its columns may have equal names.
     with_header: Vec<Span>,
     /// The value of `now()`. Only a query has one.
     now: Option<Timestamp>,
     /// Whether it is a query that ends. Its joins must find the final rows of their tables.
     ends: bool,
-    /// In such a query, the inputs whose rows look up tables.
+    /// Whether each stream is the table of its records, as in a materialized view.
+    has_only_tables: bool,
+    /// Whether it has failed for that reason.
+    needs_streams: bool,
+    /// In a query that ends, the inputs whose rows look up tables.
     looking_up: Vec<Input>,
     /// The queries of `WITH` that are visible, the innermost last.
     with: Vec<&'a (Name, Query)>,
+    views: Expansion<'a>,
     columns: Vec<Column>,
+    shapes: shapes::Shapes,
     reads: Vec<Input>,
     fields: NamedFields,
     uses: Uses,
@@ -247,6 +304,7 @@ impl Relation {
 impl<'a> Binder<'a> {
     fn new(
         catalog: &'a dyn Catalog,
+        views: &'a ParsedViews,
         rules: Rules,
         options: Options,
         now: Option<Timestamp>,
@@ -259,9 +317,13 @@ impl<'a> Binder<'a> {
             with_header: Vec::new(),
             now,
             ends: false,
+            has_only_tables: false,
+            needs_streams: false,
             looking_up: Vec::new(),
             with: Vec::new(),
+            views: views.expansion(),
             columns: Vec::new(),
+            shapes: shapes::Shapes::default(),
             reads: Vec::new(),
             fields: NamedFields::new(),
             uses: Uses::default(),
@@ -283,6 +345,28 @@ impl<'a> Binder<'a> {
             copies: 0,
             work: 0,
         }
+    }
+
+    /// Binds the rows that a query returns.
+    fn answer(&mut self, query: &'a Query) -> Result<(Selected, Signature), SqlError> {
+        if !matches!(self.purpose, Purpose::Plain) {
+            self.with_header = query.selects.iter().map(|select| select.span).collect();
+        }
+        for number in 1..=self.purpose.parameter_slots() {
+            self.column(&format!("${number}"));
+            self.check_size(Span::default(), 0)?;
+        }
+        // The caller limits the rows of a query, and sorts them if it ends.
+        let mut selected = self.query(query, self.ends || query.order_by.is_empty())?;
+        let mut signature = Signature::default();
+        match self.purpose {
+            Purpose::Plain => {}
+            Purpose::Describe(_) => signature = self.signature(query, &mut selected)?,
+            Purpose::Execute(known, _) | Purpose::Reuse(known) => {
+                self.expand_stars(known, &mut selected)?;
+            }
+        }
+        Ok((selected, signature))
     }
 
     fn column(&mut self, text: &str) -> Slot {
@@ -455,8 +539,9 @@ impl<'a> Binder<'a> {
 
     /// Checks the limits, with this many more columns.
     fn check_size(&self, span: Span, more: usize) -> Result<(), SqlError> {
-        let message = if self.relations > RELATIONS_MAX {
-            format!("the statement reads more than {RELATIONS_MAX} topics and subqueries")
+        let most = if self.rules.has_views { views::RELATIONS_MAX } else { RELATIONS_MAX };
+        let message = if self.relations > most {
+            format!("the statement reads more than {most} topics and subqueries")
         } else if self.columns.len() + more > COLUMNS_MAX {
             format!("the statement has more than {COLUMNS_MAX} columns")
         } else {

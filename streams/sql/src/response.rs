@@ -33,15 +33,28 @@ pub struct Request {
     pub max_rows: Option<usize>,
     /// Continues a request that has ended with [`Line::Confirm`]. The text must be the same.
     pub confirmed: Option<Confirmation>,
+    /// Must be set too if the confirmed statement [loses history](Confirmation::loses_history).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
 }
 
-/// The consent to replace a pipeline, in the way that its preview has described.
+/// The end of the token of a statement that loses history.
+pub const LOSES_HISTORY: &str = "-loses-history";
+
+/// The consent to replace or drop a pipeline, in the way that its preview has described.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Confirmation {
     /// The index of the statement in the text, from 0. Those before it have run, and are skipped.
     pub statement: usize,
     /// Identifies the preview.
     pub token: String,
+}
+
+impl Confirmation {
+    /// Whether the statement destroys results that cannot be computed again.
+    pub fn loses_history(&self) -> bool {
+        self.token.ends_with(LOSES_HISTORY)
+    }
 }
 
 /// A line of a response: an object with one field, whose name is that of the variant.
@@ -64,7 +77,7 @@ pub enum Line {
     Message(String),
     /// A likely mistake, or a reason why the answer may be incomplete.
     Warning(String),
-    /// A statement would replace a pipeline. Neither it nor a later one has run.
+    /// A statement would replace a pipeline, or lose history. Neither it nor a later one has run.
     Confirm {
         /// What it would do, one sentence each.
         changes: Vec<String>,

@@ -3,10 +3,13 @@
 //! A statement is stored as text, with the number of its dialect. The binder and the lowering never compare
 //! that number, but test named flags. The flags of a released dialect must never change.
 
-use crate::catalog::{Catalog, DIALECT, FIRST_DIALECT, StatementOrigin};
+use crate::ast::{CreateTable, Expr, ExprKind, Name};
+use crate::catalog::{Catalog, FIRST_DIALECT, SECOND_DIALECT, StatementOrigin};
+use crate::declaration::Declaration;
+use crate::error::{Span, SqlError, SqlState};
 
 /// The rules by which a statement is bound and lowered. Dialect 1 has none of these flags.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "independent rules")]
 pub(crate) struct Rules {
     // The language: which statements are valid, and what they mean.
@@ -28,6 +31,20 @@ pub(crate) struct Rules {
     pub(crate) starts_weeks_on_monday: bool,
     /// A table can have a row whose only key is NULL.
     pub(crate) allows_null_key: bool,
+    /// Materialized views are allowed, and so is each query that such a view can have.
+    pub(crate) has_materialized_views: bool,
+    /// Values whose types are certain behave as in PostgreSQL, and there are UUIDs and typed arrays.
+    pub(crate) has_typed_values: bool,
+    /// A name without quotes can mean the only known name that differs in case.
+    pub(crate) ignores_case: bool,
+    /// `public.t` and `vltava.public.t` always mean `t`.
+    pub(crate) has_schemas: bool,
+    /// The plain name of a compacted topic means its table.
+    pub(crate) reads_compacted_as_table: bool,
+    /// A table that a statement writes has a declaration with the types and the key of the result.
+    pub(crate) declares_results: bool,
+    /// Plain views are expanded, and a statement may have more relations.
+    pub(crate) has_views: bool,
 
     // The plan: its operators, its stores, and the records that it writes.
     /// A value keeps its union branch, its message and its precision, or is rejected. Otherwise, see
@@ -45,6 +62,8 @@ pub(crate) struct Rules {
     pub(crate) shares_sources: bool,
     /// `DISTINCT` aggregates with equal arguments use one store.
     pub(crate) shares_marks: bool,
+    /// With `HOP`, `SESSION` and `keep`, the values of `DISTINCT` aggregates are rows of their own store.
+    pub(crate) stores_distinct_values: bool,
     /// The rows of a window are combined before they are repartitioned.
     pub(crate) combines_rows: bool,
     /// A ranking is not written again for a row that gets no place in it.
@@ -59,6 +78,12 @@ pub(crate) struct Rules {
     pub(crate) combines_changes: bool,
     /// `min` and `max` keep only one value also after a union or an inner join of streams.
     pub(crate) derives_growth: bool,
+    /// Groups and `DISTINCT` aggregates show the values of a row, and not the normalized ones of their key.
+    pub(crate) keeps_spellings: bool,
+    /// The operators over tables have their own number of partitions, and the option `partitions` exists.
+    pub(crate) has_width: bool,
+    /// Rows are grouped before their joins with small tables.
+    pub(crate) groups_below_joins: bool,
 }
 
 impl Rules {
@@ -68,13 +93,16 @@ impl Rules {
         Self::of(dialect, if is_finalized { dialect } else { FIRST_DIALECT })
     }
 
-    /// The rules of a query. It is never stored, so it always has the newest language, and the plans that
-    /// change no result.
+    /// The rules of a query. It is never stored, so it never has the language of release 1.0, and it has the
+    /// plans that change no result, or only correct one.
     pub(crate) fn of_query(catalog: &dyn Catalog) -> Self {
+        let dialect = catalog.origin().dialect;
         Self {
+            stores_distinct_values: true,
             combines_changes: true,
             derives_growth: true,
-            ..Self::of(catalog.origin().dialect, DIALECT)
+            keeps_spellings: true,
+            ..Self::of(dialect, dialect.max(SECOND_DIALECT))
         }
     }
 
@@ -90,6 +118,13 @@ impl Rules {
             compares_micros: language >= 2,
             starts_weeks_on_monday: language >= 2,
             allows_null_key: language >= 2,
+            has_materialized_views: language >= 3,
+            has_typed_values: language >= 3,
+            ignores_case: language >= 3,
+            has_schemas: language >= 3,
+            reads_compacted_as_table: language >= 3,
+            declares_results: language >= 3,
+            has_views: language >= 3,
 
             preserves_types: plan >= 2,
             distinguishes_quoted_fields: plan >= 2,
@@ -98,13 +133,56 @@ impl Rules {
             rounds_aggregates: plan >= 2,
             shares_sources: plan >= 2,
             shares_marks: plan >= 2,
+            stores_distinct_values: plan >= 3,
             combines_rows: plan >= 2,
             skips_unchanged_rankings: plan >= 2,
             names_lookups: plan >= 2,
             filters_right_side: plan >= 2,
             stores_chunks: plan >= 2,
-            combines_changes: false,
-            derives_growth: false,
+            combines_changes: plan >= 3,
+            derives_growth: plan >= 3,
+            has_width: plan >= 3,
+            groups_below_joins: plan >= 3,
+            keeps_spellings: plan >= 3,
         }
     }
+}
+
+impl Declaration {
+    /// Checks a new `CREATE TABLE` by the rules of the catalog's dialect.
+    pub fn in_dialect(create: &CreateTable, catalog: &dyn Catalog) -> Result<Self, SqlError> {
+        let rules = Rules::of_query(catalog);
+        let mut create = create.clone();
+        let span = create.name.span;
+        for name in create.primary_key.iter_mut().filter(|_| rules.ignores_case) {
+            if let Some(other) = name.respelled(create.columns.iter().map(|it| it.0.text.as_str()))
+            {
+                *name = other;
+            }
+        }
+        if rules.has_typed_values
+            && create.columns.iter().any(|(_, ty)| ty.name.text == "uuid")
+            && !create.options.iter().any(|(name, _)| name.text.eq_ignore_ascii_case("uuids"))
+        {
+            let value = Expr { kind: ExprKind::Text("checked".to_owned()), span };
+            create.options.push((Name { text: "uuids".to_owned(), span }, value));
+        }
+        let table = Self::new(&create)?.by_hand();
+        if table.has_new_types() && !rules.has_typed_values {
+            let message = "a table needs dialect 3 for arrays, checked UUIDs, the type any and its new options";
+            let help = "write jsonb or text, or select dialect 3 with the setting sql.dialect";
+            return Err(
+                SqlError::new(span, message, help).with_state(SqlState::FeatureNotSupported)
+            );
+        }
+        Ok(table)
+    }
+}
+
+/// The error for a construct of dialect 3 in an earlier one.
+pub(crate) fn needs_dialect(what: &str, span: Span) -> SqlError {
+    let help = "select it with `vltava config alter cluster --set sql.dialect=3`; after an upgrade, run \
+        `vltava cluster finalize` first";
+    SqlError::new(span, format!("{what} needs dialect 3 of SQL"), help)
+        .with_state(SqlState::FeatureNotSupported)
 }

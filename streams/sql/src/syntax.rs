@@ -10,13 +10,13 @@
 //! dialect       what `sqlparser` may do: PostgreSQL's precedence, and a bounded amount of work
 //! expression    its trees to ours
 //! cursor        the place in the tokens
-//! pattern, relation, query, session, write, statement
+//! pattern, relation, query, session, views, write, statement
 //! ```
 //!
 //! **Invariant:** the time is linear in the text, and every tree is shallow enough for recursion on a stack
 //! of 2 MiB.
 
-use crate::ast::Statement;
+use crate::ast::{Query, Statement};
 use crate::error::{SqlError, SqlState};
 
 mod cursor;
@@ -32,8 +32,10 @@ mod statement;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod views;
 mod write;
 
+pub(crate) use query::select_all_of;
 pub use tokens::{TEXT_BYTES_MAX, is_complete};
 
 /// The words of the dialect, for completion.
@@ -47,6 +49,8 @@ pub const KEYWORDS: &[&str] = &[
     "REPLACE", "RESUME", "RIGHT JOIN", "SELECT", "SESSION", "SHOW", "TABLE", "THEN", "TOPICS", "TRUE",
     "TUMBLE", "UNION ALL", "UNNEST", "WHEN", "WHERE", "WITH", "WORKER",
     "EXCEPT", "EXISTS", "INTERSECT", "LATERAL", "PRIMARY KEY", "QUALIFY", "USING", "WINDOW", "WITHIN GROUP",
+    "FLUSH", "REFRESH",
+    "CASCADE", "MATERIALIZED VIEW", "RENAME TO", "VIEW",
 ];
 
 /// Parses statements that are separated by semicolons. Spans count from the start of `text`, which may have
@@ -55,6 +59,17 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, SqlError> {
     let tokens = tokens::tokenize(text).map_err(as_syntax_error)?;
     let dialect = dialect::Vltava::new(tokens.len());
     cursor::Cursor::new(text, &dialect, tokens).statements().map_err(as_syntax_error)
+}
+
+/// Parses the query of a view, with `lines` added to each of its lines.
+pub(crate) fn parse_view(text: &str, lines: u32) -> Result<Query, SqlError> {
+    let mut tokens = tokens::tokenize(text)?;
+    for token in &mut tokens {
+        token.span.start.line += u64::from(lines);
+        token.span.end.line += u64::from(lines);
+    }
+    let dialect = dialect::Vltava::new(tokens.len());
+    cursor::Cursor::new(text, &dialect, tokens).query()
 }
 
 /// Makes an error a syntax error, unless it has a more specific SQLSTATE.

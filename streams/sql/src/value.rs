@@ -5,6 +5,7 @@
 //! what does not fit is a [`Failure`], which rejects the record.
 
 mod arena;
+pub(crate) mod array;
 mod cutoff;
 mod decimal;
 pub(crate) mod encoding;
@@ -260,6 +261,19 @@ impl<'a> Value<'a> {
                 Self::Interval(days.map_or(interval, |days| Interval { months: 0, days, micros }))
             }
             _ => self,
+        }
+    }
+
+    /// Whether reading it back from a [`key`] gives the same representation.
+    #[inline]
+    pub(crate) fn is_normalized(self) -> bool {
+        match self {
+            Self::Number(number) => number.trimmed().scale() == number.scale(),
+            Self::Interval(_) => self.normalized() == self,
+            Self::Json(text) => with_arena(|arena| {
+                jsonb::canonical(Value::Json(text), arena).is_ok_and(|it| it == text)
+            }),
+            _ => true,
         }
     }
 

@@ -12,10 +12,11 @@ use self::keys::Choices;
 use self::target::{KEY, TIME, Target, TargetColumn};
 use crate::ast::{Delete, Expr, ExprKind, Insert, Name, Statement, TableName};
 use crate::catalog::Catalog;
-use crate::column::{Argument, ColumnType};
+use crate::column::{Argument, ColumnType, Shape};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::{Binding, CastType, Scope, children, compile};
+use crate::expr::{Binding, CastType, Scope, Typing, children, compile};
 use crate::lower::timestamp;
+use crate::plan::inference::{Basis, Context, Inference};
 use crate::value::{Arena, Failure, OwnedValue, Value, record_key, with_arena};
 
 /// The most [memory](Record::memory) of the records of one transaction.
@@ -107,7 +108,7 @@ impl<'s> Write<'s> {
             let help = "if its keys identify rows, declare it with CREATE TABLE";
             return Err(unsupported("the records of a stream cannot be deleted", help));
         }
-        let rows = keys::alternatives(delete, &target.key).ok_or_else(|| {
+        let rows = keys::alternatives(delete, &target).ok_or_else(|| {
             let help = format!("write WHERE {} = …, or use IN", target.key.join(" = … AND "));
             unsupported("DELETE needs a condition on the whole key, and on nothing else", &help)
         })?;
@@ -252,7 +253,11 @@ impl<'a> Execution<'a> {
             let help = "declare those columns as the PRIMARY KEY, or drop the index";
             return Err(SqlError::new(span, message, help).with_state(SqlState::DataException));
         }
-        let time = field(TIME).map(timestamp).transpose().map_err(failed_at(span))?;
+        let in_utc = |time: Value<'a>| {
+            let micros = time.to_time().and_then(Value::micros);
+            micros.filter(|_| target.rules.has_typed_values).map_or(time, Value::Instant)
+        };
+        let time = field(TIME).map(in_utc).map(timestamp).transpose().map_err(failed_at(span))?;
         fields.retain(|(name, _)| ![KEY, TIME].contains(name));
         let key = target.encode_key(&key, self.arena).map_err(failed_at(span))?;
         let value = target.encode_value(fields, self.arena).map_err(failed_at(span))?;
@@ -267,8 +272,8 @@ impl<'a> Execution<'a> {
         value: Value<'a>,
     ) -> Result<Value<'a>, Failure> {
         let Some(to) = column.cast.filter(|_| !value.is_null()) else { return Ok(value) };
-        if to != CastType::Json {
-            return to.cast(value, false, self.arena);
+        if to.to != CastType::Json || to.is_array {
+            return to.apply(value, false, self.arena);
         }
         // Any other text may be a string of JSON, which must not be parsed again.
         let is_unparsed = match expr.kind {
@@ -278,7 +283,7 @@ impl<'a> Execution<'a> {
             }
             _ => false,
         };
-        match if is_unparsed { to.cast(value, false, self.arena)? } else { value } {
+        match if is_unparsed { to.apply(value, false, self.arena)? } else { value } {
             // The readers of the table would parse it again.
             Value::Text(_) => Err(Failure::new("a jsonb column cannot hold a bare string")),
             json => Ok(json),
@@ -335,7 +340,22 @@ impl<'a> Execution<'a> {
     }
 }
 
+impl Context for Execution<'_> {
+    fn shape(&mut self, expr: &Expr, _: Basis) -> Option<Shape> {
+        let ExprKind::Parameter(number) = expr.kind else { return None };
+        Some(Shape::Scalar(self.arguments.get(usize::from(number) - 1)?.ty))
+    }
+}
+
 impl Scope for Execution<'_> {
+    fn typing(&mut self, expr: &Expr) -> Result<Typing, SqlError> {
+        if self.write.target.rules.has_typed_values {
+            Inference::new(self, Basis::Certain).typing(expr)
+        } else {
+            Typing::untyped(expr)
+        }
+    }
+
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
         let constant = |value: Value<'_>| Some(Binding::Constant(OwnedValue::new(value)));
         Ok(match &expr.kind {

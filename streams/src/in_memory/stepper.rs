@@ -12,7 +12,7 @@ use crate::contract::InvalidAnswer;
 use crate::log_access::calls::CallRequest;
 use crate::log_access::schemas::{NoSchema, Registered};
 use crate::record::split;
-use crate::repartition::is_weighted;
+use crate::repartition::{is_repartition, is_weighted};
 use crate::schemas::Lookup;
 use crate::state::store::StateStore;
 use crate::task::StreamTask;
@@ -61,9 +61,12 @@ impl Stepper {
             let group = runner.program.read_with(&first);
             let mut known = group.iter().filter_map(|topic| {
                 let count = partitions.get(topic.as_str()).copied();
-                Some((topic.clone(), count.or(runner.program.partitions_of(topic))?))
+                let wanted = runner.program.partitions_of(topic).filter(|_| !is_repartition(topic));
+                Some((topic.clone(), count.or(wanted)?))
             });
-            let one = known.next().unwrap_or((first.clone(), internal));
+            // As on a node, a repartition topic follows the inputs that are read with it.
+            let wanted = group.iter().find_map(|topic| runner.program.partitions_of(topic));
+            let one = known.next().unwrap_or((first.clone(), wanted.unwrap_or(internal)));
             if let Some(other) = known.find(|other| other.1 != one.1) {
                 return Err(UnequalPartitions(one, other));
             }

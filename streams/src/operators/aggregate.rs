@@ -1,5 +1,6 @@
 //! Keeps one value per key and emits it after each change.
 
+use super::distinct::{Distinct, Lifetime, Span};
 use super::expiry::{Expiry, Store};
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
@@ -13,6 +14,9 @@ use crate::task::chain::{Chain, Root};
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
+
+/// A group without a window has all its distinct values at this one time.
+const TIMELESS: Span = 0..=0;
 
 impl<C: Chain> Stream<C> {
     /// Keeps one value per key. For each record, `update` gets the key's current value, if there is one, and
@@ -33,10 +37,32 @@ impl<C: Chain> Stream<C> {
         V: Format,
         F: for<'a> FnMut(Option<V::View<'a>>, Record<'a, C::Key, C::Value>, &mut Buffer) + Function,
     {
-        let store = store.into();
+        self.aggregate_distinct(store.into(), None, value, update)
+    }
+
+    /// For SQL: like [`Stream::aggregate`], and also keeps the `distinct` values of each key.
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn aggregate_distinct<V, F>(
+        self,
+        store: Store,
+        distinct: Option<Distinct>,
+        value: V,
+        update: F,
+    ) -> Stream<Then<C, Aggregate<V, F>>>
+    where
+        V: Format,
+        F: for<'a> FnMut(Option<V::View<'a>>, Record<'a, C::Key, C::Value>, &mut Buffer) + Function,
+    {
         let name = store.name.clone();
-        self.then(OperatorKind::Aggregate, Aggregate::new(store, value, update))
-            .keeping_values(&name, &value.shape())
+        let operator =
+            Aggregate { distinct: distinct.clone(), ..Aggregate::new(store, value, update) };
+        let stream =
+            self.then(OperatorKind::Aggregate, operator).keeping_values(&name, &value.shape());
+        if let Some(distinct) = distinct {
+            distinct.declare(&stream.node);
+        }
+        stream
     }
 
     /// Keeps one value per key from two streams: `update` adds a record of this stream to it, `add_other` one
@@ -107,13 +133,14 @@ pub struct Aggregate<V, F> {
     expiry: Expiry,
     store_id: StoreId,
     after: Buffer,
+    distinct: Option<Distinct>,
 }
 
 impl<V, F> Aggregate<V, F> {
     fn new(store: Store, value: V, update: F) -> Self {
         let expiry = Expiry::new(store);
         let store_id = StoreId::UNOPENED;
-        Self { value, update, expiry, store_id, after: Buffer::default() }
+        Self { value, update, expiry, store_id, after: Buffer::default(), distinct: None }
     }
 }
 
@@ -131,6 +158,7 @@ where
     fn init(&mut self, task: &mut Resources) {
         self.store_id = task.state.open(&store_prefix(&self.expiry.store.name));
         self.expiry.init(task);
+        self.distinct.iter_mut().for_each(|distinct| distinct.init(task));
     }
 
     fn process<N: Processor<K, V2>>(
@@ -140,10 +168,20 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let key = record.raw().key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
+        if let Some(distinct) = &mut self.distinct {
+            let record = (&record.raw(), *TIMELESS.start());
+            distinct.note(&mut cx.task.state, record, &[TIMELESS], Lifetime::Group);
+        }
         let row = cx.task.state.row_mut(self.store_id, key);
         let before = row.get().map(|before| self.value.view(Some(before))).transpose();
         self.after.clear();
         (self.update)(before.map_err(|it| next.fault(it))?, record.shorten(), &mut self.after);
+        if let Some(state) =
+            self.distinct.as_ref().and_then(|it| it.add_to(self.after.get(), &TIMELESS))
+        {
+            self.after.clear();
+            self.after.bytes(&state);
+        }
         if self.expiry.store.ignores_nulls && self.after.get().is_none() {
             drop(row);
             self.expiry.touch(cx.task, key, record.timestamp());
@@ -167,14 +205,21 @@ where
         _: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
+        if self.distinct.as_ref().is_some_and(|it| it.on_timer(&mut cx.task.state, timer)) {
+            return Ok(true);
+        }
         let Some(key) = self.expiry.key_of(timer) else { return Ok(false) };
         if self.expiry.on_timer(cx.task, key) {
             cx.task.state.put(self.store_id, key, None);
+            if let Some(distinct) = &self.distinct {
+                distinct.end_group(&mut cx.task.state, key, timer.due);
+            }
         }
         Ok(true)
     }
 
     fn free_buffers(&mut self) {
         self.after.free_if_large();
+        self.distinct.iter_mut().for_each(Distinct::free_buffers);
     }
 }

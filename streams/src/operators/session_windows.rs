@@ -2,12 +2,14 @@
 
 use smallvec::SmallVec;
 
+use super::distinct::{Distinct, Lifetime};
 use super::windowed::{Held, WindowStore, Windowed};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::{Format, Int64, int64};
 use crate::operator_kind::OperatorKind;
 use crate::record::Record;
+use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -41,8 +43,14 @@ impl<C: Chain> Windowed<C, SessionWindows> {
         let late = self.late();
         kept.gap_ms = self.windows.gap_ms;
         let shape = format!("{} ms", self.windows.gap_ms);
-        let operator = SessionAggregate { windows: self.windows, kept, update, merge };
-        self.stream.then(OperatorKind::Sessions, operator).keeps_windows(store, &shape, late)
+        let distinct = self.distinct.clone();
+        let operator = SessionAggregate { windows: self.windows, kept, update, merge, distinct };
+        let stream =
+            self.stream.then(OperatorKind::Sessions, operator).keeps_windows(store, &shape, late);
+        if let Some(distinct) = self.distinct {
+            distinct.declare(&stream.node);
+        }
+        stream
     }
 
     /// Counts the records per key and session.
@@ -63,6 +71,32 @@ struct SessionAggregate<K, V, F, M> {
     kept: WindowStore<K, V>,
     update: F,
     merge: M,
+    distinct: Option<Distinct>,
+}
+
+impl<K: Format, V: Format, F, M> SessionAggregate<K, V, F, M>
+where
+    M: for<'a> FnMut(V::View<'a>, V::View<'a>, &mut Buffer) + Function,
+{
+    /// Merges two sessions of the selected key. Each has its start.
+    fn merge<N>(
+        &mut self,
+        [(first, earlier), (second, later)]: [(i64, &Held); 2],
+        next: &Next<'_, N>,
+        rows: &mut StateStore,
+    ) -> Result<Held, Fault> {
+        let mut merged = self.kept.merge(earlier.clone(), later.clone(), &mut self.merge, next)?;
+        if let Some(distinct) = &self.distinct
+            && let (Some(one), Some(other), Some(both)) =
+                (&earlier.value, &later.value, &merged.value)
+        {
+            let mut both = both.to_vec();
+            let sessions = [(first..=earlier.at, &one[..]), (second..=later.at, &other[..])];
+            distinct.merge(rows, self.kept.key(), sessions, &mut both);
+            merged.value = Some(both.into());
+        }
+        Ok(merged)
+    }
 }
 
 impl<K: Format, V: Format, V2: Format, F, M> Operator<K, V> for SessionAggregate<K, V2, F, M>
@@ -83,6 +117,7 @@ where
 
     fn init(&mut self, task: &mut Resources) {
         self.kept.init(task);
+        self.distinct.iter_mut().for_each(|distinct| distinct.init(task));
     }
 
     fn process<N: Processor<K, V2>>(
@@ -109,13 +144,22 @@ where
         for (begun, held) in near.iter().rev() {
             merged = match merged {
                 None => Some(held.clone()),
-                Some(one) => Some(self.kept.merge(one, held.clone(), &mut self.merge, next)?),
+                Some(one) => {
+                    Some(self.merge([(start, &one), (*begun, held)], next, &mut cx.task.state)?)
+                }
             };
             if *begun != start {
                 self.kept.put(&mut cx.task.state, *begun, None);
             }
         }
-        let held = self.kept.fold(merged.as_ref(), record, &mut self.update, next)?;
+        let mut held = self.kept.fold(merged.as_ref(), record, &mut self.update, next)?;
+        if let Some(distinct) = &mut self.distinct {
+            let spans = [start..=held.at];
+            distinct.note(&mut cx.task.state, (&record.raw(), at), &spans, Lifetime::Session);
+            if let Some(state) = distinct.add_to(held.value.as_deref(), &spans[0]) {
+                held.value = Some(state.into());
+            }
+        }
         self.kept.put(&mut cx.task.state, start, Some(&held));
         if near.last().is_none_or(|(known, _)| *known != start) {
             let closes = self.windows.closes(held.at);
@@ -139,6 +183,9 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
+        if self.distinct.as_ref().is_some_and(|it| it.on_timer(&mut cx.task.state, timer)) {
+            return Ok(true);
+        }
         let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((_, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
@@ -152,6 +199,9 @@ where
             return Ok(true);
         }
         self.kept.put(rows, start, None);
+        if let Some(distinct) = &self.distinct {
+            distinct.end_session(rows, self.kept.key(), &(start..=held.at), timer.due);
+        }
         if !self.kept.emits_updates {
             self.kept.pass_on_due(Window::of(start, held.at), held, next, cx)?;
         }
@@ -160,5 +210,6 @@ where
 
     fn free_buffers(&mut self) {
         self.kept.free_buffers();
+        self.distinct.iter_mut().for_each(Distinct::free_buffers);
     }
 }

@@ -5,12 +5,15 @@
 //! sliding window starts with what the window before it contained: between the two starts, no record enters
 //! or leaves.
 
+use vltava_protocol::ids::Timestamp;
+
+use super::distinct::{Distinct, Lifetime, Span};
 use super::windowed::{Held, WindowStore, Windowed};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::{Format, Int64, int64};
 use crate::operator_kind::OperatorKind;
-use crate::record::Record;
+use crate::record::{RawRecord, Record};
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
@@ -40,10 +43,14 @@ impl<C: Chain> Windowed<C, TimeWindows> {
         let late = self.late();
         let shape = self.windows.shape();
         let zone_error = self.windows.zone_error();
-        let operator = TimeAggregate { windows: self.windows, kept, update };
+        let operator =
+            TimeAggregate { windows: self.windows, kept, update, distinct: self.distinct.clone() };
         let stream =
             self.stream.then(OperatorKind::Window, operator).keeps_windows(store, &shape, late);
         stream.node.check_zone(zone_error);
+        if let Some(distinct) = self.distinct {
+            distinct.declare(&stream.node);
+        }
         stream
     }
 
@@ -59,6 +66,12 @@ struct TimeAggregate<K, V, F> {
     windows: TimeWindows,
     kept: WindowStore<K, V>,
     update: F,
+    distinct: Option<Distinct>,
+}
+
+/// The times that a window has.
+fn span(window: Window) -> Span {
+    window.start.0..=window.end.0.saturating_sub(1)
 }
 
 impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
@@ -80,10 +93,28 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
         let row = cx.task.state.row_mut(self.kept.store_id, self.kept.row(start));
         let known = row.get().and_then(Held::decode);
         let is_new = known.is_none();
-        let held = self.kept.fold(known.or(base).as_ref(), record, &mut self.update, next)?;
+        let mut held = self.kept.fold(known.or(base).as_ref(), record, &mut self.update, next)?;
+        if let Some(distinct) = &self.distinct
+            && let Some(state) =
+                distinct.add_to(held.value.as_deref(), &span(self.windows.at(start)))
+        {
+            held.value = Some(state.into());
+        }
         row.set(Some(&held.encode()));
         self.on_stored(start, &held, is_new, next, cx)?;
         Ok(true)
+    }
+
+    /// Notes the distinct values of a record, until its last window closes.
+    fn note_values(&mut self, record: &RawRecord<'_>, task: &mut Resources) {
+        let Some(distinct) = &mut self.distinct else { return };
+        let windows = self.windows.windows_at(record.timestamp);
+        let open: Vec<_> =
+            windows.filter(|window| self.windows.closes(*window) > self.kept.now(task)).collect();
+        let Some(last) = open.last() else { return };
+        let due = Timestamp(self.windows.closes(*last).0.saturating_add(self.kept.delay_ms));
+        let spans: Vec<_> = open.into_iter().map(span).collect();
+        distinct.note(&mut task.state, (record, record.timestamp.0), &spans, Lifetime::Until(due));
     }
 
     /// Sets the timer of a new window, and emits the update if that is wanted.
@@ -172,6 +203,7 @@ where
 
     fn init(&mut self, task: &mut Resources) {
         self.kept.init(task);
+        self.distinct.iter_mut().for_each(|distinct| distinct.init(task));
     }
 
     fn process<N: Processor<K, V2>>(
@@ -183,6 +215,7 @@ where
         self.kept.select(record.raw().key, next)?;
         let mut is_taken = false;
         if self.windows.advance.is_some() {
+            self.note_values(&record.raw(), cx.task);
             for start in self.windows.starts(record.timestamp().0) {
                 is_taken |= self.add((start, None), record, next, cx)?;
             }
@@ -201,6 +234,9 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
+        if self.distinct.as_ref().is_some_and(|it| it.on_timer(&mut cx.task.state, timer)) {
+            return Ok(true);
+        }
         let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((kind, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
@@ -223,5 +259,6 @@ where
 
     fn free_buffers(&mut self) {
         self.kept.free_buffers();
+        self.distinct.iter_mut().for_each(Distinct::free_buffers);
     }
 }

@@ -3,6 +3,7 @@
 use smallvec::SmallVec;
 use vltava_protocol::ids::Timestamp;
 
+use super::distinct::Distinct;
 use super::{Function, Next};
 use crate::buffer::{Buffer, free_if_large};
 use crate::format::Format;
@@ -30,7 +31,7 @@ impl<C: Chain> Stream<C> {
     /// timestamp of the window's last millisecond, and the window itself:
     /// [`Record::window`](crate::Record::window). In topics, the window is a header.
     pub fn window<W>(self, windows: W) -> Windowed<C, W> {
-        Windowed { stream: self, windows, late: None, emits_updates: false }
+        Windowed { stream: self, windows, late: None, emits_updates: false, distinct: None }
     }
 }
 
@@ -42,6 +43,7 @@ pub struct Windowed<C: Chain, W> {
     pub(super) windows: W,
     late: Option<String>,
     emits_updates: bool,
+    pub(super) distinct: Option<Distinct>,
 }
 
 impl<C: Chain, W> Windowed<C, W> {
@@ -54,6 +56,12 @@ impl<C: Chain, W> Windowed<C, W> {
     /// Emits a window after each change instead of once when it closes.
     pub fn emit_updates(self) -> Self {
         Self { emits_updates: true, ..self }
+    }
+
+    /// For SQL: the `aggregate` of hopping windows or of sessions also keeps these values.
+    #[doc(hidden)]
+    pub fn distinct(self, distinct: Option<Distinct>) -> Self {
+        Self { distinct, ..self }
     }
 
     #[doc(hidden)]
@@ -107,7 +115,7 @@ impl<C: Chain> Stream<C> {
 pub(super) struct WindowStore<K, V> {
     formats: (K, V),
     /// How far the operator's records lag behind the task's time.
-    delay_ms: i64,
+    pub(super) delay_ms: i64,
     /// A record this long before the start of a window could have extended it.
     pub(super) gap_ms: i64,
     name: String,
@@ -217,6 +225,11 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         self.row.clear();
         self.row.extend_from_slice(place);
         place.last_chunk().map(|start| from_ordered(*start))
+    }
+
+    /// The selected key.
+    pub(super) fn key(&self) -> &[u8] {
+        &self.row[size_of::<u32>()..self.row.len() - size_of::<i64>()]
     }
 
     /// The row of the selected key's window that starts at `start`.

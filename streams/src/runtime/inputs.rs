@@ -1,6 +1,7 @@
 //! The inputs of a task with a changelog: one partition of each of its topics, merged by timestamp.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Instant;
@@ -25,6 +26,7 @@ use crate::runtime::task_status::{Location, TaskStatus};
 use crate::runtime::waits::{Cause, WaitReason};
 use crate::state::changelog::{STEP_BYTES_MAX, name_of};
 use crate::task::StreamTask;
+use crate::topology::limits::OnDeleted;
 use crate::topology::{Program, SourceTable};
 
 /// The input partitions of a task with a changelog, and the batches that were read ahead.
@@ -66,13 +68,14 @@ struct Input {
     /// The same for the current generation of its weighted tables.
     dropped_in_generation: Offset,
     repair: Option<TableRepair>,
+    on_deleted: Option<OnDeleted>,
 }
 
 /// Why nothing can be read.
 pub(crate) enum Unreadable {
     /// Temporary: retry soon.
     Now,
-    /// Records that were read are lost, unless the leader that reports it has been deposed.
+    /// Records that the task needs are lost, unless the leader that reports it has been deposed.
     Lost(String),
 }
 
@@ -107,6 +110,7 @@ impl Inputs {
                 dropped,
                 dropped_in_generation: dropped,
                 repair,
+                on_deleted: program.on_deleted.clone(),
             }
         };
         let all = statuses.into_iter().map(input).collect();
@@ -463,7 +467,7 @@ impl Input {
         }
         let unread = task.first_unread(at);
         if unread < log_start_offset {
-            self.status.on_deleted_unread(pipeline, unread, log_start_offset);
+            self.skip_deleted(pipeline, unread..log_start_offset)?;
         }
         if has_gap {
             task.skip_to(at, log_start_offset);
@@ -538,6 +542,16 @@ impl Input {
                 position.offset
             ))),
         }
+    }
+
+    /// Reports that the task skips these offsets, which were deleted, unless its program stops there.
+    fn skip_deleted(&self, pipeline: &str, unread: Range<Offset>) -> Result<(), Unreadable> {
+        let on_deleted = self.on_deleted.as_ref();
+        if let Some(reason) = on_deleted.and_then(|it| it(&self.status.tp, unread.clone())) {
+            return Err(Unreadable::Lost(reason));
+        }
+        self.status.on_deleted_unread(pipeline, unread.start, unread.end);
+        Ok(())
     }
 
     /// Reports a loss that the continuity of the position does not show, and keeps a table from reading past

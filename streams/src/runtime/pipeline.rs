@@ -24,7 +24,9 @@ use crate::runtime::task_manager::TaskManager;
 use crate::runtime::task_status::TaskStatus;
 use crate::task::processor::Site;
 use crate::topology::explain::Explanation;
+use crate::topology::order::TaskGroup;
 use crate::topology::plan::BuildError;
+use crate::topology::view::OnError;
 use crate::topology::{Program, Topology};
 
 mod topics;
@@ -314,6 +316,22 @@ impl Pipeline {
         let all: usize = known.map(|topic| topic.partitions.unsigned_abs() as usize).sum();
         let blocked = tasks.iter().filter(|task| task.is_standby() && task.is_stopped());
         all.saturating_sub(blocked.filter(|task| self.shared.is_present(task)).count())
+    }
+
+    /// Its groups of tasks, in levels. Records pass from each level only to later ones.
+    #[doc(hidden)]
+    pub fn levels(&self) -> &[Vec<TaskGroup>] {
+        self.shared.levels()
+    }
+
+    /// `None` unless it is the pipeline of a materialized view.
+    #[doc(hidden)]
+    pub fn on_error(&self) -> Option<OnError> {
+        self.program().view
+    }
+
+    pub(super) fn shared(&self) -> &Shared {
+        &self.shared
     }
 
     pub(crate) fn program(&self) -> &Program {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use parking_lot::{Condvar, Mutex, RwLock};
-use vltava_protocol::ids::{Timestamp, TopicName, TopicPartition};
+use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
 
 use crate::log_access::LogAccess;
 use crate::runtime::jumps::Jumps;
@@ -23,6 +23,7 @@ use crate::task::placement::warn_of_scattered;
 use crate::task::processor::Meter;
 use crate::task::slice::Halted;
 use crate::topology::Program;
+use crate::topology::order::TaskGroup;
 
 /// How long a stop waits for the tasks to finish.
 const STOP_WAIT: Duration = Duration::from_secs(10);
@@ -34,6 +35,7 @@ const LATENCY_US_MAX: u64 = 100 * 365 * 24 * 3_600_000_000;
 /// What a pipeline shares with its jobs: the tasks, the committer and the task manager.
 pub(crate) struct Shared {
     program: Program,
+    levels: OnceLock<Vec<Vec<TaskGroup>>>,
     access: Arc<dyn LogAccess>,
     tasks: RwLock<Vec<Arc<TaskStatus>>>,
     pub(crate) sinks: SinkTasks,
@@ -112,6 +114,7 @@ impl Shared {
             group: Group::pipeline(access.owner().as_deref()),
             successful_calls: program.nodes().iter().map(|_| AtomicU64::new(0)).collect(),
             program,
+            levels: OnceLock::new(),
             access,
             running: AtomicUsize::new(0),
             tasks: RwLock::new(tasks),
@@ -140,6 +143,19 @@ impl Shared {
 
     pub(crate) fn tasks(&self) -> Vec<Arc<TaskStatus>> {
         self.tasks.read().clone()
+    }
+
+    /// The status of an input partition, unless its task has ended.
+    pub(crate) fn task(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<TaskStatus>> {
+        let is_it = |it: &&Arc<TaskStatus>| {
+            it.tp.partition == index && it.access().topic_id() == topic && !it.is_retired()
+        };
+        self.tasks.read().iter().find(is_it).cloned()
+    }
+
+    /// See [`Program::levels`].
+    pub(crate) fn levels(&self) -> &[Vec<TaskGroup>] {
+        self.levels.get_or_init(|| self.program.levels())
     }
 
     /// Whether the tasks that read a topic have a changelog. This, and not the program, decides how they

@@ -11,10 +11,10 @@
 //! leader of its changelog. Its outputs are sent when the entry is committed. What is in the changelog is
 //! never computed again, so user code need not be deterministic.
 //!
-//! The executor decides the order of the work, and when the task resigns. The modules `requests` and `report`
-//! connect it to the rest of the pipeline. The others are its parts, which do not know it, and get the task
-//! as an [`Execution`]. A step passes from the [`TaskLog`], which encodes it, through [`Steps`] until it is
-//! committed, to the [`Outbox`] until it is delivered.
+//! The executor decides the order of the work, and when the task resigns. The modules `requests`, `report`
+//! and `losses` connect it to the rest of the pipeline. The others are its parts, which do not know it, and
+//! get the task as an [`Execution`]. A step passes from the [`TaskLog`], which encodes it, through [`Steps`]
+//! until it is committed, to the [`Outbox`] until it is delivered.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,7 +31,6 @@ use crate::runtime::inputs::{Inputs, Unreadable};
 use crate::runtime::output_topics::OutputTopics;
 use crate::runtime::schemas::SchemaFetcher;
 use crate::runtime::shared::Shared;
-use crate::runtime::silence::TICK;
 use crate::runtime::stamp::Stamp;
 use crate::runtime::task_status::{Restoring, TaskStatus};
 use crate::runtime::throttle::QuotaGate;
@@ -42,12 +41,14 @@ use crate::state::output::producer_epoch;
 use crate::task::slice::TurnLimit;
 
 mod calls;
+mod caught_up;
 mod checkpoints;
 mod deleted_topics;
 mod execution;
 #[cfg(test)]
 mod inspection;
 mod leadership;
+mod losses;
 mod outbox;
 mod partitions;
 mod report;
@@ -55,6 +56,7 @@ mod requests;
 mod start;
 mod steps;
 mod stores;
+mod targets;
 mod task_log;
 mod time;
 mod writers;
@@ -68,11 +70,9 @@ use partitions::PartitionGuard;
 use start::{Start, StartPosition};
 use steps::{OpenStep, Step, Steps};
 use stores::Stores;
+use targets::Targets;
 use task_log::TaskLog;
 use time::Timekeeper;
-
-/// A leader that was deposed while its node was suspended notices it within this time.
-const DEPOSED_MAX: Duration = Duration::from_secs(5);
 
 /// The job that runs a task with a changelog, or follows that changelog.
 pub(crate) struct StatefulExecutor {
@@ -84,6 +84,7 @@ pub(crate) struct StatefulExecutor {
     open: Option<OpenStep>,
     steps: Steps,
     outbox: Outbox,
+    targets: Targets,
     time: Timekeeper,
     calls: Calls,
     stores: Stores,
@@ -144,6 +145,7 @@ impl StatefulExecutor {
             open: None,
             steps: Steps::default(),
             outbox: Outbox::default(),
+            targets: Targets::default(),
             time: Timekeeper::new(),
             calls: Calls::default(),
             stores: Stores::default(),
@@ -235,7 +237,7 @@ impl StatefulExecutor {
         let is_step_open = open.is_some();
         let mut step = open.unwrap_or_else(|| OpenStep::begin(&self.cx));
         let before = self.cx.positions();
-        let is_congested = self.cx.task.resources().paged.is_congested();
+        let is_congested = self.is_congested();
         // A task that waits in a queue reads ahead, to be in contact with other nodes when its turn comes.
         let reads_ahead = self.is_queued() && !is_blocked && !self.stores.is_clearing();
         let more = (!is_held || reads_ahead) && !is_congested && self.read(is_step_open, waker)?;
@@ -262,27 +264,14 @@ impl StatefulExecutor {
         }
     }
 
+    /// Whether the task must work on its backlogs before it reads on.
+    fn is_congested(&self) -> bool {
+        self.cx.task.resources().paged.is_congested() || self.targets.must_drain(&self.cx)
+    }
+
     /// Whether the task waits for its owner's quota, for a thread or for memory.
     fn is_queued(&self) -> bool {
         self.quota.is_waiting() || self.cx.task.permits.is_waiting()
-    }
-
-    /// Stops the task if a delivery has failed for good.
-    fn stop_if_undeliverable(&mut self, failure: Option<&DeliveryError>) {
-        match failure {
-            Some(DeliveryError::Permanent(reason)) => self.cx.stop(reason),
-            Some(DeliveryError::Lost(reason)) if self.confirm_loss() => self.cx.stop(reason),
-            Some(DeliveryError::Truncated(reason))
-                if !self.cx.is_stopped() && self.confirm_loss() =>
-            {
-                self.cx.stop_for_decision(&format!(
-                    "{reason}; process the input again with `vltava pipeline reset {} --to-earliest`, \
-                     which repeats all outputs, or, for a table in SQL, with `REBUILD`",
-                    self.cx.pipeline.name()
-                ));
-            }
-            _ => {}
-        }
     }
 
     /// Pauses the task unless this node leads the changelog. A new leader replays the changelog first; a
@@ -395,6 +384,7 @@ impl StatefulExecutor {
         let mut former = std::mem::replace(&mut self.cx.task, task);
         OutputTopics::copy_known(&self.cx.pipeline, &former, &mut self.cx.task);
         self.outbox = Outbox::default();
+        self.targets.clear();
         self.calls.cancel();
         self.cx.has_changes = false;
         self.log.drop_rows(&mut self.cx);
@@ -518,6 +508,12 @@ impl StatefulExecutor {
 
     /// Appends an entry if something has changed.
     fn write(&mut self, waker: &Waker) -> Result<(), Pause> {
+        self.write_changes(waker)?;
+        self.targets.on_written(&self.cx, self.steps.last(), &self.deleted_topics);
+        Ok(())
+    }
+
+    fn write_changes(&mut self, waker: &Waker) -> Result<(), Pause> {
         match self.cx.task.flush() {
             Ok(false) => {}
             Ok(true) => self.cx.pipeline.collect(&mut self.cx.task, Duration::ZERO),
@@ -582,15 +578,6 @@ impl StatefulExecutor {
         }
     }
 
-    /// Notes a report that records are lost, and returns whether leaders keep reporting it. A leader that
-    /// does not know yet that it was deposed reports the same for a while.
-    fn confirm_loss(&mut self) -> bool {
-        let (first, last) = self.reported_loss.unwrap_or((self.cx.now, self.cx.now));
-        let first = if self.cx.now - last > TICK { self.cx.now } else { first };
-        self.reported_loss = Some((first, self.cx.now));
-        self.cx.now - first >= DEPOSED_MAX || planted(Bug::OldLeaderBelieved)
-    }
-
     /// Whether it should end and has finished what it started. Undelivered outputs are in the changelog.
     fn is_over(&mut self, waker: &Waker) -> bool {
         let is_retired = self.cx.inputs.statuses().any(|status| status.is_retired());
@@ -638,6 +625,7 @@ impl Job for StatefulExecutor {
         self.quota.begin(!self.log.is_replaying(), waker);
         self.cx.task.permits.begin_turn(waker);
         self.cx.task.resources_mut().begin_turn();
+        self.targets.hold(self.cx.inputs.first().targets.take(waker));
         let was_open = self.open.is_some();
         let advanced = self.advance(waker);
         if was_open && self.open.is_none() {
@@ -651,6 +639,7 @@ impl Job for StatefulExecutor {
         }
         self.throttled_until = self.throttled_until.or(self.cx.pipeline.cpu.end(begun, now));
         let advanced = self.check_rows().and(advanced);
+        self.targets.reply(&self.cx, &self.steps, &self.outbox);
         let undelivered = self.outbox.delivery().oldest_entry();
         if !self.log.maintain_checkpoint(&mut self.cx, undelivered, waker) {
             self.start_over();
@@ -686,6 +675,7 @@ impl Job for StatefulExecutor {
 
 impl Drop for StatefulExecutor {
     fn drop(&mut self) {
+        drop(self.cx.inputs.first().targets.take(Waker::noop()));
         for status in self.cx.inputs.statuses() {
             status.set_restarting(false);
             status.set_restoring(None);

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition};
 
 use crate::log_access::{LogAccess, PartitionAccess, Position, TopicIdPartition};
+use crate::runtime::mailbox::Mailbox;
 use crate::runtime::reader::Response;
 use crate::runtime::store_request::PendingRequest;
 use crate::runtime::waits::Waits;
@@ -68,6 +69,7 @@ pub(crate) struct TaskStatus {
     events: AtomicI64,
     /// Requests about its stores that the task has not taken yet.
     requests: Mutex<Vec<PendingRequest>>,
+    pub(crate) targets: Mailbox,
     /// The changelog topic of its task, if it has one.
     log: OnceLock<(TopicName, TopicId)>,
     pub(crate) deleted_unread: MissingRecords,
@@ -128,6 +130,7 @@ impl TaskStatus {
             inboxes: Mutex::default(),
             events: AtomicI64::new(0),
             requests: Mutex::default(),
+            targets: Mailbox::default(),
             log: OnceLock::new(),
             deleted_unread: MissingRecords::default(),
             lost_after_reading: MissingRecords::default(),

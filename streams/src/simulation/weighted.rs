@@ -212,6 +212,13 @@ impl World {
         self.check_stream()?;
         let logs = self.cluster.0.lock();
         logs.checker.check_complete(&logs.partitions)?;
+        drop(logs);
+        self.check_totals()
+    }
+
+    /// Checks that the output is the result for the current inputs.
+    pub(super) fn check_totals(&self) -> Result<(), String> {
+        let logs = self.cluster.0.lock();
         let table = |topic| logs.partitions_of(topic).flat_map(Partition::table);
         let others = table("other").collect::<Vec<_>>();
         let mut groups = BTreeMap::new();

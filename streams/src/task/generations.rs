@@ -166,6 +166,11 @@ impl StreamTask {
         self.generation(input).is_some_and(|it| it.is_outdated && !it.is_incomplete)
     }
 
+    /// Whether the tables of an input need a generation, or have not completed one.
+    pub(crate) fn is_repairing(&self, input: usize) -> bool {
+        self.generation(input).is_some_and(|it| it.is_outdated || it.is_incomplete)
+    }
+
     /// Goes back to the start of the log.
     pub(crate) fn begin_generation(&mut self, input: usize) {
         self.set_reached(input, self.furthest(input), self.first_unread(input));
@@ -260,7 +265,10 @@ impl Resources {
     /// If that has failed too, the key is invalid, and has never had a row.
     pub(super) fn end_withdrawal(&mut self, has_succeeded: bool) {
         self.sending.has_failed = false;
-        if !has_succeeded {
+        if has_succeeded {
+            // The task of its key counts it, until a later record replaces it.
+            self.count_failed_record(-1);
+        } else {
             take_failure();
             self.roll_back();
         }

@@ -56,7 +56,7 @@ pub struct Resources {
     /// Determines the formats that the operators may write.
     pub(crate) version: ClusterVersion,
     /// For the headers of dead letters.
-    pub(super) nodes: Arc<[ProcessorNode]>,
+    pub(crate) nodes: Arc<[ProcessorNode]>,
     /// Whether the topology is that of a statement with a join.
     has_sql_join: bool,
     /// The counters of the records that are set aside, indexed by node.

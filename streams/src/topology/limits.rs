@@ -1,6 +1,15 @@
 //! The limits of one pipeline, so that it cannot take the whole node.
 
+use std::ops::Range;
+use std::sync::Arc;
+
+use vltava_protocol::ids::{Offset, TopicPartition};
+
 use crate::topology::Topology;
+
+/// See [`Topology::stop_at_deleted`].
+pub(crate) type OnDeleted =
+    Arc<dyn Fn(&TopicPartition, Range<Offset>) -> Option<String> + Send + Sync>;
 
 /// What a pipeline may use. By default, only the limits of the node apply.
 #[derive(Clone, Copy, PartialEq, Default, Debug)]
@@ -24,5 +33,15 @@ impl Topology {
             cpu_share: both.iter().filter_map(|it| it.cpu_share).reduce(f64::min),
         };
         Self { limits, ..self }
+    }
+
+    /// For SQL: `reason` gets the offsets of an input that were deleted before a task with a changelog read
+    /// them. If it returns a text, the task stops with that, instead of skipping them.
+    #[doc(hidden)]
+    pub fn stop_at_deleted(
+        &self,
+        reason: impl Fn(&TopicPartition, Range<Offset>) -> Option<String> + Send + Sync + 'static,
+    ) {
+        self.plan.lock().on_deleted = Some(Arc::new(reason));
     }
 }

@@ -20,7 +20,33 @@ enum Links {
     Possible,
 }
 
+/// The tasks that read the same topics, one for each partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TaskGroup {
+    /// The topic whose leaders run them.
+    pub changelog: TopicName,
+    /// The topics that they read.
+    pub inputs: Vec<TopicName>,
+}
+
 impl Program {
+    /// The groups of tasks in levels, each after those whose tasks write to it. A record can return to a task
+    /// through each internal topic of a loop, so all levels are repeated for each of those.
+    pub(crate) fn levels(&self) -> Vec<Vec<TaskGroup>> {
+        let mut levels: Vec<Vec<TaskGroup>> = Vec::new();
+        for first in self.upstream_first() {
+            let upstream = self.upstream(&first, Links::Named);
+            let has_writer =
+                |level: &Vec<TaskGroup>| level.iter().any(|it| upstream.contains(&it.inputs[0]));
+            let at = levels.iter().rposition(has_writer).map_or(0, |last| last + 1);
+            levels.resize_with(levels.len().max(at + 1), Vec::new);
+            let inputs = self.read_with(&first).to_vec();
+            levels[at].push(TaskGroup { changelog: self.changelog_of(&first), inputs });
+        }
+        let in_loops = self.topics().iter().filter(|it| self.waits_for_itself(it)).count();
+        std::iter::repeat_n(levels, 1 + in_loops).flatten().collect()
+    }
+
     /// The first topic of each group of tasks, each after those whose tasks write to it. In a loop, internal
     /// topics decide, because time waits for their writers.
     pub(crate) fn upstream_first(&self) -> Vec<TopicName> {
@@ -89,6 +115,19 @@ mod tests {
         let t = Topology::new("t").on_fault(OnFault::DeadLetter("a-dead".into()));
         define(&t);
         t.build().unwrap().upstream_first().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn tasks_that_do_not_write_to_each_other_share_a_level() {
+        let t = Topology::new("t");
+        let text = (utf8(), utf8());
+        t.stream("a", text).repartition("r").to("c");
+        t.stream("b", text).to("c");
+        t.stream("c", text).to("out");
+        let levels = t.build().unwrap().levels();
+        let names = levels.iter().map(|level| level.iter().map(|it| it.inputs[0].as_str()));
+        let names: Vec<_> = names.map(|level| level.collect::<Vec<_>>().join(" ")).collect();
+        assert_eq!(names, ["a b", "__repartition.t.r", "c"]);
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::task::chain::{Head, Root};
 use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::task::resources::failures::{Rewrite, Seal};
 use crate::topology::Source;
+use crate::topology::limits::OnDeleted;
 use crate::topology::sink::SinkNode;
 use crate::topology::stream::Stream;
 use crate::topology::timing::Start;
@@ -184,6 +185,7 @@ pub(crate) struct Plan {
     pub(crate) text_site: Option<Site>,
     pub(crate) seal: Option<Seal>,
     pub(crate) rewrite: Option<Rewrite>,
+    pub(crate) on_deleted: Option<OnDeleted>,
     pub(crate) nodes: Vec<ProcessorNode>,
     /// How far the numbers in the names of new nodes are ahead of their indexes.
     pub(crate) skipped_numbers: usize,
@@ -214,6 +216,7 @@ impl Plan {
             text_site: None,
             seal: None,
             rewrite: None,
+            on_deleted: None,
             nodes: Vec::new(),
             skipped_numbers: 0,
             sources: Vec::new(),

@@ -12,10 +12,12 @@ use super::operator::{Call, Out, Progress, State, Watermarks, WeightedOperator};
 use super::planted;
 use super::stateless::{Route, take_record};
 use crate::format::Raw;
+use crate::operator_kind::OperatorKind;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StoreId};
 use crate::state::timers::due_of;
+use crate::task::StreamTask;
 use crate::task::outcome::EffectKind;
 use crate::task::processor::{Fault, Processor, ProcessorId, TaskContext};
 use crate::task::resources::Resources;
@@ -29,6 +31,19 @@ const WORK_PER_BYTE: usize = 128;
 
 pub(super) fn store_names<O: WeightedOperator>(name: &str) -> impl Iterator<Item = String> {
     O::STORES.iter().map(move |suffix| format!("{name}{suffix}"))
+}
+
+/// The failing rows of a task, without the second rows of keys whose dead letters are not due yet. The new
+/// version of a row can overtake the retraction of the old one, and the output has a timer for each such key.
+pub(crate) fn lasting_failures(task: &StreamTask) -> u64 {
+    let failing = task.failing_rows();
+    let Resources { paged, nodes, state, .. } = task.resources();
+    let is_output = |it: &&Unfinished| {
+        nodes.get(it.node).is_some_and(|node| node.operator == OperatorKind::TableOutput)
+    };
+    let outputs = paged.operators.iter().filter(is_output);
+    let timers = outputs.flat_map(|it| Backlog::new(it.store).timers(state, it.due));
+    failing - timers.take(failing as usize).count() as u64
 }
 
 /// Defers the changes of one input until the end of the step.

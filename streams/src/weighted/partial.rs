@@ -51,10 +51,11 @@ impl Weighted {
     /// Replaces the changes of each step by partials, which [`read_partial`] reads.
     ///
     /// # Panics
-    /// Unless it directly follows [`Self::map`].
+    /// Unless it directly follows [`Self::map`] or [`inserted`](crate::BoxedStream::inserted).
     pub fn combine(self, combiner: impl RowCombiner) -> Self {
         let node = &self.records.node;
-        let follows_map = node.plan.lock().nodes[node.id.0].operator == OperatorKind::MapRows;
+        let last = node.plan.lock().nodes[node.id.0].operator;
+        let follows_map = matches!(last, OperatorKind::MapRows | OperatorKind::FlatMap);
         assert!(follows_map, "only a map puts each change into a record of its own");
         let partials = Partials { combiner, row: Vec::new(), change: Vec::new() };
         Self::new(self.records.combine(partials).boxed(), self.route)

@@ -9,7 +9,6 @@ use crate::buffer::free_if_large;
 use crate::format::Raw;
 use crate::record::{RawRecord, Record};
 use crate::repartition::is_weighted;
-use crate::state::changelog::number_in;
 use crate::task::outcome::EffectKind;
 use crate::task::processor::{Fault, Processor, ProcessorId, TaskContext};
 use crate::task::resources::Resources;
@@ -75,10 +74,7 @@ impl TaskContext<'_> {
         reason: String,
     ) -> Result<(), Fault> {
         let store = self.task.open_failing();
-        let row = self.task.state.row_mut(store, b"");
-        // It wraps, so that the retractions always bring it back to 0.
-        let count = row.get().map_or(0, number_in).wrapping_add(weight);
-        row.set((count != 0).then_some(&count.to_be_bytes()[..]));
+        self.task.add_failing(store, weight);
         if self.task.paged.is_query
             && is_weighted(letter.source.topic.as_str())
             && !reason.is_empty()

@@ -37,10 +37,14 @@ impl Sql {
         http::request(&self.admin, line, &headers, body)
     }
 
-    /// The last line of the response to a statement. `confirmed` is from an earlier one.
+    /// The last line of the response to a statement. `confirmed` is from an earlier one, and also accepts a
+    /// loss of history.
     pub fn send(&self, text: &str, confirmed: &Value) -> Tested<Value> {
-        let body = json!({ "sql": text, "confirmed": confirmed }).to_string();
-        let body = self.request("POST /sql", &body)?.body;
+        let mut body = json!({ "sql": text, "confirmed": confirmed });
+        if confirmed["token"].as_str().is_some_and(|token| token.ends_with("-loses-history")) {
+            body["accept_loss"] = true.into();
+        }
+        let body = self.request("POST /sql", &body.to_string())?.body;
         let last = body.lines().rfind(|line| !line.is_empty()).unwrap_or_default();
         serde_json::from_str(last).map_err(|_| format!("{text}: {body}").into())
     }

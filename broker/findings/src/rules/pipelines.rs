@@ -6,7 +6,11 @@ use crate::action::Action;
 use crate::stats::{NodeStats, PipelineState, PipelineStats, RecordPosition};
 use crate::text::{list, name, plural, printable, sentence};
 
-pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
+pub(super) fn pipeline(
+    pipeline: &PipelineStats,
+    node: &NodeStats,
+    commands: &Commands,
+) -> Vec<Finding> {
     let shown = name(&pipeline.name);
     let about = About::Pipeline(pipeline.name.clone());
     let mut found = Vec::new();
@@ -15,7 +19,7 @@ pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Fin
             level: Level::Critical,
             rule: Rule::PipelineStopped,
             title: format!("Pipeline {shown} has stopped"),
-            cause: sentence(&printable(stopped)),
+            cause: sentence(&printable(stopped)) + &readers(pipeline, node).unwrap_or_default(),
             steps: steps_after_stop(pipeline, commands),
             about: about.clone(),
         });
@@ -70,6 +74,21 @@ pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Fin
         });
     }
     found
+}
+
+/// The sentence that names the pipelines which read the results of a stopped one, also through others.
+fn readers(stopped: &PipelineStats, node: &NodeStats) -> Option<String> {
+    let mut others: Vec<_> = node.pipelines.iter().filter(|it| it.name != stopped.name).collect();
+    let (mut writers, mut names) = (vec![stopped], Vec::new());
+    while let Some(writer) = writers.pop() {
+        let reads_it =
+            |it: &mut &PipelineStats| it.reads.iter().any(|it| writer.writes.contains(it));
+        for reader in others.extract_if(.., reads_it) {
+            names.push(&reader.name);
+            writers.push(reader);
+        }
+    }
+    (!names.is_empty()).then(|| format!(" So the results of {} are out of date too.", list(&names)))
 }
 
 /// Records that were deleted before a pipeline read them, or lost after it did.

@@ -197,7 +197,8 @@ rules! {
     PipelineWaits [Warning, Info]:
         "Tasks of a pipeline have been unable to continue for 45 seconds. After 10 seconds, or if \
          an open transaction or a worker explains the wait, the finding is a remark. It is also reported \
-         if the windows of a SQL pipeline wait for the first record of a partition.",
+         if the windows of a SQL pipeline wait for the first record of a partition, and as a remark if \
+         it needs a higher value of the option `partitions`.",
     PipelineHangs [Warning]:
         "The code of a pipeline has been processing the same records for more than 10 seconds.",
     PipelineOffsetsBlocked [Critical]:
@@ -218,7 +219,8 @@ rules! {
          restart.",
     PipelineTableChanged [Warning]:
         "The output topic of a SQL pipeline over tables was deleted or has got more partitions, so rows \
-         are missing or in the wrong partitions. The finding stays until `REBUILD` has corrected them.",
+         are missing or in the wrong partitions. The finding stays until `REBUILD` has corrected them. It is \
+         also reported if a SQL pipeline reads the table of one that was dropped.",
     PipelinePlanOutdated [Info]:
         "A SQL pipeline over tables has the plan of release 1.0, whose results can depend on the history \
          of its inputs. `REBUILD` gives it the current plan.",

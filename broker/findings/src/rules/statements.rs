@@ -44,6 +44,14 @@ fn problems(stats: &StatementStats) -> impl Iterator<Item = Problem> {
         cause: "It writes only changes, so older rows are missing or in the wrong partitions.".to_owned(),
         advice: "If its inputs still have all rows, run it as `CREATE OR REPLACE PIPELINE … REBUILD`.",
     });
+    let frozen = stats.frozen_input.get().map(|topic| Problem {
+        level: Level::Warning,
+        rule: Rule::PipelineTableChanged,
+        title: "reads a table whose pipeline was dropped".to_owned(),
+        cause: format!("No pipeline updates {} any more.", name(topic)),
+        advice: "Create a pipeline that writes that table. If it needs none, run this statement again with \
+                 `CREATE OR REPLACE`.",
+    });
     let failing = (stats.failing_rows > 0).then(|| Problem {
         level: Level::Warning,
         rule: Rule::PipelineRejects,
@@ -75,7 +83,22 @@ fn problems(stats: &StatementStats) -> impl Iterator<Item = Problem> {
         advice: "If its inputs still have all rows, run it as `CREATE OR REPLACE PIPELINE … REBUILD`.",
     });
     let joins = stats.joins.values().filter_map(unmatched);
-    [changed, failing, empty, in_1970].into_iter().flatten().chain(joins).chain(old_plan)
+    let joins = joins.chain(stats.saturated_width.get().copied().map(saturated));
+    [changed, frozen, failing, empty, in_1970].into_iter().flatten().chain(joins).chain(old_plan)
+}
+
+/// It is only a remark, because a backfill has the same symptom.
+fn saturated(width: i32) -> Problem {
+    Problem {
+        level: Level::Info,
+        rule: Rule::PipelineWaits,
+        title: "has a task that cannot keep up with its readers".to_owned(),
+        cause: format!(
+            "It runs with partitions = {width}, and each partition uses at most one core."
+        ),
+        advice: "If that lasts, and its inputs still have all rows, rebuild it with a higher value of the \
+                 option `partitions`. That does not help an operator without a key.",
+    }
 }
 
 fn unmatched(join: &JoinStats) -> Option<Problem> {
@@ -123,6 +146,11 @@ mod tests {
             StatementStats { empty_partition: Some(("t".to_owned(), 2)), ..Default::default() };
         let timed = StatementStats { has_event_time: true, ..Default::default() };
         assert_eq!(of([empty.clone(), empty.clone()]), "");
+        let saturated_width = Since::new(ClusterVersion::V7, 1);
+        let saturated = StatementStats { saturated_width, ..Default::default() };
+        assert!(statement_warnings(&saturated).concat().contains("the option `partitions`"));
+        let title = "I Pipeline `p` has a task that cannot keep up with its readers";
+        assert_eq!(of([timed.clone(), saturated]), title);
         assert_eq!(of([empty, timed]), "W Pipeline `p` waits for a partition without records");
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
 
 /// What the tasks of a SQL pipeline have noticed, on one node or on all.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -11,6 +12,9 @@ use serde::{Deserialize, Serialize};
 pub struct StatementStats {
     /// The rows that its table lacks at present because they fail.
     pub failing_rows: u64,
+    /// Its width, if a task that computes its tables is so far behind that the readers must wait for it.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub saturated_width: Since<7, i32>,
     /// Its joins, by the names of their nodes.
     pub joins: BTreeMap<String, JoinStats>,
     /// A topic and its partition that has had no record with an event time, and for which time waits.
@@ -23,6 +27,9 @@ pub struct StatementStats {
     pub has_old_plan: bool,
     /// The topic of its table was deleted, or has got more partitions.
     pub has_changed_table: bool,
+    /// An input that was the table of another statement, and that no statement writes any more.
+    #[serde(skip_serializing_if = "Since::is_absent")]
+    pub frozen_input: Since<7, String>,
 }
 
 /// What a join has seen since its state began.
@@ -40,6 +47,9 @@ impl StatementStats {
     /// Adds the part of another node.
     pub(crate) fn add(&mut self, part: &Self) {
         self.failing_rows = self.failing_rows.saturating_add(part.failing_rows);
+        if self.saturated_width.is_absent() {
+            self.saturated_width = part.saturated_width;
+        }
         for (node, join) in &part.joins {
             let known = self.joins.entry(node.clone()).or_default();
             known.site.clone_from(&join.site);
@@ -52,5 +62,8 @@ impl StatementStats {
         self.is_in_1970 |= part.is_in_1970;
         self.has_old_plan |= part.has_old_plan;
         self.has_changed_table |= part.has_changed_table;
+        if self.frozen_input.is_absent() {
+            self.frozen_input.clone_from(&part.frozen_input);
+        }
     }
 }

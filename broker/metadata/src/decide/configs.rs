@@ -9,7 +9,7 @@ use std::collections::HashSet;
 
 use vltava_protocol::ids::{NodeId, TopicName};
 
-use super::{ControlError, Decision, follow, internal, tiering};
+use super::{ControlError, Decision, follow, internal, tiering, views};
 use crate::config::key::{ConfigError, ConfigKey, Update};
 use crate::config::layers::Overrides;
 use crate::config::no_effect_log::NoEffectLog;
@@ -142,6 +142,7 @@ pub(super) fn alter(
             let topic = image.topic(name);
             let topic = topic.ok_or_else(|| ControlError::NoTopicToConfigure(name.clone()))?;
             follow::check_setting(image, name, &config)?;
+            views::check_topic(image, name, &config)?;
             MetadataRecord::TopicConfig { id: topic.id, config }
         }
         ConfigTarget::Broker(node) => {

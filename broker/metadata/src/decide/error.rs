@@ -222,6 +222,9 @@ pub enum ControlError {
     /// A statement cannot be created, changed or dropped.
     #[error("{0}")]
     Statement(super::statements::StatementRejection),
+    /// A view or a table cannot be created, changed or dropped, or a view prevents the change of a topic.
+    #[error("{0}")]
+    View(super::views::ViewRejection),
     /// A worker cannot be created, replaced or deleted.
     #[error("{0}")]
     Worker(super::workers::WorkerRejection),
@@ -328,7 +331,7 @@ impl ControlError {
             Self::UnknownId(_) => ErrorCode::UnknownTopicId,
             Self::NotMoving => ErrorCode::NoReassignmentInProgress,
             Self::NoNode(_) => ErrorCode::BrokerIdNotRegistered,
-            Self::RegistryLeads | Self::Limit(_) => ErrorCode::PolicyViolation,
+            Self::RegistryLeads | Self::Limit(_) | Self::View(_) => ErrorCode::PolicyViolation,
             Self::RegistryPartitions => ErrorCode::InvalidPartitions,
             Self::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
             Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,

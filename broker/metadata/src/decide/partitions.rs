@@ -6,7 +6,7 @@ use vltava_protocol::ids::{NodeId, TopicId};
 
 use super::{
     AssignmentError, ControlError, Decision, PARTITIONS_PER_REQUEST_MAX, check_assignment, follow,
-    internal, next_turn, placement, with_ids,
+    internal, next_turn, placement, views, with_ids,
 };
 use crate::image::{MetadataImage, TopicImage};
 use crate::records::MetadataRecord;
@@ -41,6 +41,7 @@ pub fn create_partitions(
         let topic = image.topic(&wanted.topic).cloned();
         let topic = topic.ok_or_else(|| ControlError::UnknownName(wanted.topic.clone()))?;
         internal::check_growth(wanted)?;
+        views::check_unowned(&image, &wanted.topic)?;
         let mut placed = grow(&image, &topic, wanted, remaining)?;
         let first = topic.partitions.len();
         let is_manual = wanted.assignments.is_some();

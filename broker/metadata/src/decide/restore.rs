@@ -122,7 +122,9 @@ fn allowed_from(record: &MetadataRecord) -> Phase {
         Record::Topic { .. }
         | Record::Partitions { .. }
         | Record::TopicDeleted { .. }
-        | Record::Statement { .. } => Phase::Ready,
+        | Record::Statement { .. }
+        | Record::View { .. }
+        | Record::ViewsDropped(_) => Phase::Ready,
         // Anything else could conflict with the import, or use an id that the source has assigned.
         _ => Phase::Loading,
     }
@@ -150,6 +152,8 @@ fn check_target(image: &MetadataImage, source: &MetadataImage) -> Result<(), Con
         format!("has the topic {}", topic.name)
     } else if let Some(name) = image.statements.keys().next() {
         format!("has the pipeline {name}")
+    } else if let Some((_, view)) = image.views.all().next() {
+        format!("has the view {}", view.name)
     } else if image.topics().any(|topic| source.topic_by_id(topic.id).is_some())
         || source.topics().any(|topic| image.purging.contains(&topic.id))
     {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::limits::Limited;
-use super::{ControlError, Decision};
+use super::{ControlError, Decision, views};
 use crate::config::resource::{PAUSED, ResourceKind};
 use crate::image::TopicKind;
 use crate::limits::Limit;
@@ -86,6 +86,7 @@ pub enum Mode {
 /// Creates or replaces a statement, or starts its rebuild. The result is the state that was stored.
 pub fn define(image: &MetadataImage, new: &NewStatement) -> Decision<Fence> {
     check_name(&new.name)?;
+    views::check_statement(image, new)?;
     let (name, namespace) = match &new.mode {
         Mode::Create => {
             check_free(image, &new.name)?;
@@ -140,7 +141,7 @@ pub fn define_limited(
     };
     let new_bytes = new.text.len() + new.uses.copied_bytes();
     let mut count = 1;
-    let mut bytes = new_bytes;
+    let mut bytes = new_bytes + views::bytes_of_views(image, user);
     let mut replaced_bytes = None;
     let statements = image.statements.iter();
     for (name, own) in statements.filter(|(_, it)| it.owner_name().strip_prefix(USER) == Some(user))
@@ -263,6 +264,7 @@ pub fn begin_drop(image: &MetadataImage, name: &str) -> Decision<Fence> {
     if statement.phase == Phase::Dropping {
         return Ok((None, statement.fence(name)));
     }
+    views::check_unowned(image, name)?;
     let base = base_name(name);
     // The state of the old statement may be gone already.
     if base != name && image.statements.get(base).is_some_and(|it| it.phase == Phase::Switching) {
@@ -318,7 +320,7 @@ pub fn begin_switch(image: &MetadataImage, rebuild: &Fence) -> Decision<Fence> {
 }
 
 /// Gives a pipeline the text and the state of its rebuild, after its table has got the rebuild's rows.
-pub fn finish_switch(image: &MetadataImage, fence: &Fence) -> Decision<Fence> {
+fn finish_switch(image: &MetadataImage, fence: &Fence) -> Decision<Fence> {
     let is_switching = fenced(image, fence)?.phase == Phase::Switching;
     let rebuild = rebuild_of(&image.statements, &fence.name).filter(|_| is_switching);
     let (_, rebuild) = rebuild.ok_or_else(|| StatementRejection::Changed(fence.name.clone()))?;
@@ -326,6 +328,14 @@ pub fn finish_switch(image: &MetadataImage, fence: &Fence) -> Decision<Fence> {
         fence.name.clone(),
         Statement { revision: image.applied, ..Statement::clone(rebuild) },
     ))
+}
+
+/// Like [`finish_switch`], but a materialized view also gets the declaration and the index of its rebuild.
+pub fn complete_switch(image: &MetadataImage, fence: &Fence) -> Vec<Decision<()>> {
+    let switched = finish_switch(image, fence).map(|(record, _)| (record, ()));
+    let rebuild = rebuild_of(&image.statements, &fence.name).filter(|_| switched.is_ok());
+    let settings = rebuild.and_then(|(_, rebuild)| views::settings_of_rebuild(image, rebuild));
+    [switched].into_iter().chain(settings.map(|record| Ok((Some(record), ())))).collect()
 }
 
 impl From<StatementRejection> for ControlError {

@@ -10,6 +10,9 @@ pub enum Contradiction {
     /// The name or id of a new topic is already in use.
     #[error("topic {name} ({id}) is created twice")]
     TopicExists { name: String, id: TopicId },
+    /// Another plain view has this name.
+    #[error("view {0} is created twice")]
+    ViewExists(String),
     /// The topic to change or delete does not exist.
     #[error("cannot change topic {0}: it does not exist")]
     NoTopic(TopicId),

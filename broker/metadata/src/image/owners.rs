@@ -104,6 +104,7 @@ impl MetadataImage {
         if self.floor(id) > 0 {
             Arc::make_mut(&mut self.floors).remove(&id);
         }
+        self.forget_created_table(id);
         self.remove_topic(id)
     }
 

@@ -11,7 +11,7 @@ use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 
 use super::{Contradiction, MetadataImage, PartitionImage, TopicImage, is_tiered};
 use crate::config::layers::Overrides;
-use crate::config::topic::PLACEMENT_FOLLOWS;
+use crate::config::topic::{PLACEMENT_FOLLOWS, TABLE};
 
 /// The topic that a configuration names in `placement.follows`.
 pub(crate) fn followed_in(config: &Overrides) -> Option<&str> {
@@ -60,6 +60,9 @@ impl MetadataImage {
         config: Overrides,
     ) -> Result<(), Contradiction> {
         let before = self.topic_by_id(id).cloned().ok_or(Contradiction::NoTopic(id))?;
+        if !config.contains_key(TABLE) {
+            self.forget_created_table(id);
+        }
         let was_tiered = before.was_tiered || is_tiered(&config);
         self.tiered_topics += usize::from(was_tiered && !before.was_tiered);
         let topic =

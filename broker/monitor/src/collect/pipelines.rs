@@ -6,7 +6,7 @@ use vltava_access::Node;
 use vltava_access::visible::is_for_worker;
 use vltava_findings::stats::{
     FieldType, PipelineJump, PipelineNode, PipelineState, PipelineStats, PipelineWait,
-    RecordPosition, WaitKind, rounded,
+    RecordPosition, StatementStats, WaitKind, rounded,
 };
 use vltava_metadata::image::TopicKind;
 use vltava_node::partition::PartitionReader;
@@ -104,7 +104,10 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     let inputs =
         inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| reads.contains(topic)));
     let image = node.metadata.image();
-    let statement = super::statements::stats(&status, &image);
+    let statement = super::statements::stats(&status, &image).map(|stats| StatementStats {
+        saturated_width: super::statements::saturated_width(node, &status),
+        ..stats
+    });
     PipelineStats {
         is_lag_unknown: status.is_lag_unknown(),
         cannot_start: false,

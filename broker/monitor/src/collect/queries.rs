@@ -195,6 +195,7 @@ impl Collector {
                 statement.warnings = vltava_findings::rules::statement_warnings(&stats);
             }
         }
+        super::statements::warn_of_halted_writers(&mut reports, &self.shared.node.metadata.image());
         (reports, unanswered)
     }
 

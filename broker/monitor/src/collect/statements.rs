@@ -1,10 +1,15 @@
 //! Finds the signs of incomplete results in the status of a SQL pipeline.
 
+use std::collections::BTreeMap;
+
+use vltava_access::Node;
 use vltava_findings::stats::{JoinStats, StatementStats};
-use vltava_metadata::statements::Statement;
+use vltava_metadata::statements::{Phase, Statement, base_name};
 use vltava_metadata::{ClusterVersion, MetadataImage};
+use vltava_protocol::format::Since;
 use vltava_sql::run::SECONDS_AS_MILLIS;
-use vltava_streams::{JoinCounts, NodeStatus, OperatorKind, PipelineStatus};
+use vltava_streams::weighted::{RETAINED_BYTES_MAX, is_weighted};
+use vltava_streams::{JoinCounts, NodeStatus, OperatorKind, PipelineReport, PipelineStatus};
 
 /// `None` for a pipeline in Rust.
 pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<StatementStats> {
@@ -28,7 +33,14 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
     };
     let table = statement.uses.table.as_ref().and_then(|table| image.topic(table));
     let layout = table.map(|it| (it.id, it.partitions.len()));
+    let is_written = |topic: &str| {
+        image.statements.values().any(|it| it.phase != Phase::Dropping && it.uses.writes_to(topic))
+    };
+    let frozen = statement.uses.derived.iter().find(|topic| !is_written(topic));
     Some(StatementStats {
+        frozen_input: frozen
+            .map_or_else(Since::default, |it| Since::new(image.version, it.clone())),
+        saturated_width: Since::default(),
         failing_rows: failing.fold(0, u64::saturating_add),
         joins: status.nodes.iter().filter_map(join).collect(),
         empty_partition: empty.map(|task| (task.topic.clone(), task.partition)),
@@ -37,6 +49,50 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
         has_old_plan: image.version >= ClusterVersion::V6 && has_old_plan(statement, status),
         has_changed_table: statement.uses.table_layout.is_some_and(|it| Some(it) != layout),
     })
+}
+
+/// Warns in the report of each SQL pipeline that reads the results of a stopped or paused one, also through
+/// other statements.
+pub(super) fn warn_of_halted_writers(reports: &mut [PipelineReport], image: &MetadataImage) {
+    let mut unvisited: Vec<_> = image.statements.iter().collect();
+    let mut warnings = BTreeMap::new();
+    for PipelineReport { status, .. } in &*reports {
+        let PipelineStatus { name, state, .. } = status;
+        let is_halted = matches!(state.as_str(), "stopped" | "paused") && base_name(name) == name;
+        let halted = image.statements.get(name).filter(|_| is_halted && status.statement.is_some());
+        let mut writers = Vec::from_iter(halted);
+        while let Some(writer) = writers.pop() {
+            let reads_it =
+                |it: &Statement| it.uses.reads.keys().any(|it| writer.uses.writes_to(it));
+            for (reader, statement) in unvisited.extract_if(.., |(_, it)| reads_it(it)) {
+                warnings.insert(
+                    reader,
+                    format!("It depends on the results of {name}, which is {state}."),
+                );
+                writers.push(statement);
+            }
+        }
+    }
+    for PipelineReport { status, .. } in reports {
+        if let Some(statement) = &mut status.statement {
+            statement.warnings.splice(..0, warnings.remove(&status.name));
+        }
+    }
+}
+
+/// The width of a statement, if a running task on this node has a nearly full shuffle to read. The processed
+/// records of a shuffle are deleted long before that.
+pub(super) fn saturated_width(node: &Node, status: &PipelineStatus) -> Since<7, i32> {
+    let image = node.metadata.image();
+    let running = status.tasks.iter().filter(|task| {
+        !task.standby && task.stopped.is_none() && task.waits.is_none() && task.lag > 0
+    });
+    let shuffles = running.filter(|task| status.state == "running" && is_weighted(&task.topic));
+    let is_saturated = shuffles
+        .filter_map(|task| node.partitions.reader(&task.topic, task.partition.into()))
+        .any(|partition| partition.view().retained_bytes() > RETAINED_BYTES_MAX / 4 * 3);
+    let width = image.statements.get(&status.name).and_then(|it| it.uses.width);
+    width.filter(|_| is_saturated).map_or_else(Since::default, |it| Since::new(image.version, it))
 }
 
 /// Whether a statement of dialect 1 computes a table from tables, which it can read only with `TABLE(…)`.

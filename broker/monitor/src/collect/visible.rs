@@ -207,6 +207,10 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
     if let Some((topic, _)) = empty.filter(|(topic, _)| !sees_topic(topic)) {
         TOPIC_HIDDEN.clone_into(topic);
     }
+    let frozen = statement.get_mut().and_then(|it| it.frozen_input.get_mut());
+    if let Some(topic) = frozen.filter(|topic| !sees_topic(topic)) {
+        TOPIC_HIDDEN.clone_into(topic);
+    }
     fails_at.take_if(|record| !sees_topic(&record.topic));
     jumps.retain(|jump| jump.field.as_ref().is_none_or(|field| sees_topic(&field.topic)));
     dead_letter_topic.take_if(|topic| !sees_topic(topic));

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use vltava_base::resources::Use;
 use vltava_base::supervisor::{Watchdog, blocking};
 use vltava_base::tasks;
+use vltava_metadata::config::topic::ROWS;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
 use vltava_protocol::record::memory::BatchMemory;
 use vltava_storage::compaction::{CompactionError, KEY_BYTES, Pace};
@@ -21,6 +22,9 @@ use vltava_storage::log::{CompactionState, ReadError};
 use crate::Kernel;
 use crate::partition::Partition;
 use crate::peers::messages::ReportCompaction;
+
+/// A smaller segment of a table is read quickly, and is not worth a compaction.
+const TABLE_BYTES_MIN: u64 = 1 << 20;
 
 /// Starts the cleaner. It checks for dirty logs every `log.cleaner.backoff.ms`.
 pub fn start(kernel: &Arc<Kernel>) {
@@ -54,6 +58,7 @@ impl Cleaning {
         let all = self.kernel.partitions.all();
         let partitions: Vec<_> = all.iter().filter(|it| it.is_compacted()).cloned().collect();
         self.roll_overdue(&partitions).await;
+        self.roll_tables(&partitions).await;
         let mut done = BTreeSet::new();
         while let Some(partition) = self.dirtiest(&partitions, &done) {
             done.insert(partition.replica_id());
@@ -98,6 +103,22 @@ impl Cleaning {
             return;
         }
         blocking(move || limited.iter().for_each(|partition| partition.roll_if_overdue(now))).await;
+    }
+
+    /// Completes the segments that have most records of a SQL table, because a query reads all of them.
+    async fn roll_tables(&self, partitions: &[Arc<Partition>]) {
+        let image = self.kernel.metadata.image();
+        let tables = partitions.iter().filter(|partition| {
+            image.topic_by_id(partition.topic_id()).is_some_and(|it| it.config.contains_key(ROWS))
+        });
+        let tables: Vec<_> = tables.cloned().collect();
+        let now = self.kernel.clock.now();
+        if tables.is_empty() {
+            return;
+        }
+        let roll =
+            move |partition: &Arc<Partition>| partition.roll_if_dominant(now, TABLE_BYTES_MIN);
+        blocking(move || tables.iter().for_each(roll)).await;
     }
 
     /// The partition whose log has the largest share of new records, of those that are due.

@@ -70,9 +70,12 @@ impl Controller {
     }
 }
 
-/// Splits records into batches: each record with the events that follow it.
-pub(super) fn batches(records: &[MetadataRecord]) -> impl Iterator<Item = &[MetadataRecord]> {
-    records.chunk_by(|_, next| matches!(next, MetadataRecord::Audit { .. }))
+/// Splits records into batches: each record with its events, and with the records that continue it.
+pub(super) fn batches(mut records: &[MetadataRecord]) -> impl Iterator<Item = &[MetadataRecord]> {
+    std::iter::from_fn(move || {
+        let (first, rest) = records.split_first()?;
+        records.split_off(..=rest.iter().take_while(|next| next.continues(first)).count())
+    })
 }
 
 /// The events of an item. Those of ACLs list all rules that were changed, since a request may only have a

@@ -8,7 +8,7 @@ use vltava_metadata::statements::Fence;
 use super::{Controller, LEADER_WAIT, random_id};
 
 /// One of the decisions in [`statements`].
-type Decide<'a, T> = &'a (dyn Fn(&MetadataImage) -> T + Send + Sync);
+pub(super) type Decide<'a, T> = &'a (dyn Fn(&MetadataImage) -> T + Send + Sync);
 
 impl Controller {
     /// Changes the state of a statement, and returns the new one.

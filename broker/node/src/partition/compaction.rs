@@ -39,6 +39,24 @@ impl Partition {
         self.with_log(|log| log.roll_if_overdue(now, lag_ms));
     }
 
+    /// Completes the newest segment if it has at least `bytes_min`, and more than the rest of the log. A
+    /// compaction is then due, and rewrites less than twice what is new.
+    pub fn roll_if_dominant(&self, now: Timestamp, bytes_min: u64) {
+        let view = self.view();
+        // A segment that could not be compacted would count again in each pass.
+        if self.config.read().min_compaction_lag_ms > 0
+            || view.last_stable_offset < view.high_watermark
+        {
+            return;
+        }
+        self.with_log(|log| {
+            let state = log.compaction_state(now, 0);
+            if state.waiting_bytes > bytes_min.max(state.clean_bytes + state.dirty_bytes) {
+                log.roll_if_overdue(now, i64::MIN);
+            }
+        });
+    }
+
     /// The disk space in bytes that a compaction waits for, if one does.
     pub fn compaction_needs(&self) -> Option<u64> {
         Some(self.compaction_needs.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)

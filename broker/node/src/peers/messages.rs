@@ -267,4 +267,7 @@ pub struct Lag {
     pub expiring: Option<(i64, i64)>,
     /// `retention.ms` of the topic.
     pub retention_ms: i64,
+    /// The size of the segments that have those records. Absent if times were requested.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub bytes: Since<7, u64>,
 }

@@ -21,6 +21,7 @@ impl Session {
         rows_max: u64,
     ) -> Result<Outcome, Stop> {
         let parsed = Arc::clone(&portal.parsed);
+        self.client.dialect = self.settings.dialect();
         let (sent, tag) = match &parsed.command {
             Command::Empty => return Ok(Outcome::Empty),
             Command::Session(statement, query) => {
@@ -33,12 +34,29 @@ impl Session {
                 let sent = self.send_rows(portal, &formats, rows_max, None).await?;
                 (sent, command_tag(&prepared.statement, sent))
             }
+            Command::Sql(prepared)
+                if matches!(prepared.statement, Statement::Flush(_) | Statement::Refresh(_)) =>
+            {
+                self.flush(prepared, portal).await?;
+                (0, command_tag(&prepared.statement, 0))
+            }
             Command::Sql(prepared) => {
                 let rows = self.change(prepared, portal).await?;
                 (0, command_tag(&prepared.statement, rows))
             }
         };
         Ok(if sent == rows_max { Outcome::Suspended } else { Outcome::Complete(tag) })
+    }
+
+    /// Runs a statement that only waits. It changes nothing, so it can be canceled.
+    async fn flush(&mut self, prepared: &Arc<Prepared>, portal: &mut Portal) -> Result<(), Stop> {
+        let mut response = self.start(prepared, portal.take_arguments()?).await?;
+        loop {
+            match wait(&mut self.connection, self.deadline, response.next()).await? {
+                Some(Line::End {}) => return Ok(()),
+                other => self.report(other)?,
+            }
+        }
     }
 
     /// Runs a statement that changes rows or the catalog. Returns the number of rows.
@@ -54,11 +72,24 @@ impl Session {
             return Ok(wait(&mut self.connection, self.deadline, work).await??);
         }
         let mut response = self.start(prepared, arguments).await?;
-        // It cannot be canceled, because it might take effect all the same.
+        // Only a materialized view can be canceled. Any other change might take effect all the same.
+        let is_cancelable =
+            matches!(&prepared.statement, Statement::CreatePipeline(it) if it.view.is_some());
         loop {
-            match response.next().await {
-                Some(Line::End {}) => break,
-                other => self.report(other)?,
+            let line = if is_cancelable {
+                wait(&mut self.connection, self.deadline, response.next()).await
+            } else {
+                Ok(response.next().await)
+            };
+            match line {
+                Ok(Some(Line::End {})) => break,
+                Ok(other) => self.report(other)?,
+                Err(stop @ Stop::Failed(_)) => match response.cancel().await {
+                    Some(Line::End {}) => break,
+                    Some(Line::Error(error)) => return Err(error.into()),
+                    _ => return Err(stop),
+                },
+                Err(stop) => return Err(stop),
             }
         }
         self.transaction.lasting_changes += 1;
@@ -162,12 +193,17 @@ fn command_tag(statement: &Statement, rows: u64) -> String {
         Statement::Insert(_) => return format!("INSERT 0 {rows}"),
         Statement::Delete(_) => return format!("DELETE {rows}"),
         Statement::Explain(_) => "EXPLAIN",
+        Statement::CreatePipeline(create) if create.view.is_some() => "CREATE MATERIALIZED VIEW",
         Statement::CreatePipeline(_) => "CREATE PIPELINE",
+        Statement::CreateView(_) => "CREATE VIEW",
+        Statement::RenameView(it) => return format!("ALTER {}", it.kind.words().to_uppercase()),
+        Statement::Drop(it) => return format!("DROP {}", it.kind.words().to_uppercase()),
         Statement::DropPipeline { .. } => "DROP PIPELINE",
         Statement::PausePipeline(_) => "PAUSE PIPELINE",
         Statement::ResumePipeline(_) => "RESUME PIPELINE",
+        Statement::Flush(_) => "FLUSH",
+        Statement::Refresh(_) => "REFRESH MATERIALIZED VIEW",
         Statement::CreateTable(_) => "CREATE TABLE",
-        Statement::DropTable { .. } => "DROP TABLE",
         Statement::CreateIndex { .. } => "CREATE INDEX",
         Statement::DropIndex { .. } => "DROP INDEX",
         _ => return format!("SELECT {rows}"),

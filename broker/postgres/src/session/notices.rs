@@ -38,9 +38,14 @@ impl Session {
             Some(Line::Warning(message)) => self.warn(&message),
             Some(Line::Summary(_) | Line::Columns(_) | Line::Following {}) => {}
             Some(Line::Confirm { changes, confirmed }) => {
+                let what = if confirmed.loses_history() {
+                    "losing history"
+                } else {
+                    "replacing the pipeline"
+                };
                 return Err(error(
                     SqlState::ObjectNotInPrerequisiteState,
-                    format!("replacing the pipeline needs a confirmation:\n{}", changes.join("\n")),
+                    format!("{what} needs a confirmation:\n{}", changes.join("\n")),
                     format!(
                         "run SET vltava.confirm = '{}', and then the same statement again",
                         confirmed.token

@@ -207,7 +207,7 @@ impl Session {
                             self.connection.send(&row);
                             sent += 1;
                         }
-                        Err(misfit) if self.settings.options().skips_errors => {
+                        Err(misfit) if self.settings.options().tolerance.skips_errors => {
                             if skipped == 0 {
                                 self.warn(&format!("skipped a row: {}", misfit.message));
                             }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use vltava_query::Options;
+use vltava_access::freshness::Tolerance;
+use vltava_query::{Options, parse_staleness, parse_time};
 use vltava_sql::ast::Assignment;
 use vltava_sql::response::Confirmation;
 use vltava_sql::{Column, ColumnType, SqlError, SqlState};
@@ -27,6 +28,8 @@ enum Accepts {
     OneOf(&'static [&'static str]),
     Boolean,
     Time,
+    /// A time, or `any`.
+    Staleness,
     Text,
     /// A list of schemas with `public`.
     Schemas,
@@ -71,6 +74,8 @@ const SETTINGS: &[(&str, &str, Accepts)] = &[
     ("transaction_isolation", "read committed", ISOLATION),
     ("transaction_read_only", "off", Accepts::Boolean),
     ("vltava.confirm", "", Accepts::Text),
+    ("vltava.dialect", "cluster", Accepts::OneOf(&["cluster", "2", "3"])),
+    ("vltava.max_staleness", "1s", Accepts::Staleness),
     ("vltava.on_error", "fail", Accepts::OneOf(&["fail", "skip"])),
 ];
 
@@ -153,14 +158,23 @@ impl Settings {
         self.get("transaction_read_only") == "on"
     }
 
+    /// `None` if the session follows the cluster's setting.
+    pub(super) fn dialect(&self) -> Option<u16> {
+        self.get("vltava.dialect").parse().ok()
+    }
+
     pub(super) fn statement_timeout(&self) -> Option<Duration> {
         parse_time(self.get("statement_timeout")).filter(|it| !it.is_zero())
     }
 
     pub(super) fn options(&self) -> Options {
         let token = self.get("vltava.confirm");
+        let max_staleness = parse_staleness(self.get("vltava.max_staleness"));
         Options {
-            skips_errors: self.get("vltava.on_error") == "skip",
+            tolerance: Tolerance {
+                max_staleness: max_staleness.expect("it was checked when it was set"),
+                skips_errors: self.get("vltava.on_error") == "skip",
+            },
             settings: Arc::clone(&self.values.current),
             confirmed: (!token.is_empty())
                 .then(|| Confirmation { statement: 0, token: token.to_owned() }),
@@ -262,6 +276,7 @@ impl Accepts {
             },
             Self::Time if parse_time(lower).is_some() => return Ok(lower.to_owned()),
             Self::Time => (invalid, "write milliseconds, or a time such as '30s'".to_owned()),
+            Self::Staleness => return parse_staleness(lower).map(|_| lower.to_owned()),
             Self::Schemas if lower.split([',', ' ', '"']).any(|it| it == "public") => {
                 return Ok(value.to_owned());
             }
@@ -300,20 +315,6 @@ fn is_mode(name: &str) -> bool {
 
 fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(VALUE_BYTES_MAX)]
-}
-
-fn parse_time(text: &str) -> Option<Duration> {
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let unit_ms = match &text[number.len()..] {
-        "" | "ms" => 1,
-        "s" => 1_000,
-        "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return None,
-    };
-    let ms = number.trim().parse::<u32>().ok()?.checked_mul(unit_ms)?;
-    Some(Duration::from_millis(ms.into()))
 }
 
 #[cfg(test)]

@@ -131,6 +131,7 @@ impl Session {
         given: &[Option<ColumnType>],
     ) -> Result<Arc<Prepared>, Stop> {
         self.transaction.admit(None)?;
+        self.client.dialect = self.settings.dialect();
         let work = Box::pin(self.client.prepare(statement, given));
         Ok(wait(&mut self.connection, self.deadline, work).await??)
     }

@@ -4,7 +4,7 @@ use bytes::Buf;
 use pgwire::messages::extendedquery::Bind;
 use uuid::Uuid;
 use vltava_schemas::calendar::{self, Civil, DAY, HOUR, MINUTE, SECOND, Written};
-use vltava_sql::{Argument, ColumnType, SqlError, SqlState};
+use vltava_sql::{Argument, ColumnType, SqlError, SqlState, text_elements};
 
 use super::{EPOCH_DAYS, JSONB_VERSION, check_formats, is_binary, numeric};
 use crate::messages::{error, text, violation};
@@ -20,6 +20,7 @@ const ALIASES: [(u32, u32, ColumnType); 6] = [
     (1043, 1015, ColumnType::Text), // character varying
     (OID, 1028, ColumnType::BigInt),
     (JSON, 199, ColumnType::Jsonb),
+    // As a text, it also fits a column that release 1.1 has declared as `uuid`.
     (UUID, 2951, ColumnType::Text),
 ];
 /// The maximum size of the decoded parameters of one message. A few bytes can stand for a long number.
@@ -35,7 +36,7 @@ pub(crate) fn parameter_type(oid: u32) -> Result<Option<ColumnType>, SqlError> {
 /// The type of an OID, and the OID of its elements if it is an array, or else the same OID.
 fn resolve(oid: u32) -> Result<(ColumnType, u32), SqlError> {
     let alias = ALIASES.into_iter().find(|alias| alias.0 == oid || alias.1 == oid);
-    match (ColumnType::from_oid(oid), alias) {
+    match (ColumnType::from_oid(oid).filter(|_| alias.is_none()), alias) {
         (Some(ty @ ColumnType::Array(element)), _) => Ok((ty, element.oid())),
         (Some(ty), _) => Ok((ty, oid)),
         (_, Some((scalar, _, ty))) => Ok((if scalar == oid { ty } else { ty.array() }, scalar)),
@@ -207,36 +208,4 @@ fn binary_elements(mut bytes: &[u8], oid: u32, count_max: usize) -> Option<Vec<O
         });
     }
     (bytes.is_empty() || count > count_max).then_some(elements)
-}
-
-/// At most `count_max` elements of an array such as `{1,"a \"b\"",NULL}`.
-fn text_elements(bytes: &[u8], count_max: usize) -> Option<Vec<Option<Vec<u8>>>> {
-    let mut rest = bytes.trim_ascii().strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii();
-    let mut elements = Vec::new();
-    while !rest.is_empty() && elements.len() < count_max {
-        if !elements.is_empty() {
-            rest = rest.strip_prefix(b",")?.trim_ascii_start();
-        }
-        if let Some(quoted) = rest.strip_prefix(b"\"") {
-            let mut quoted = quoted.iter();
-            let mut element = Vec::new();
-            loop {
-                match *quoted.next()? {
-                    b'"' => break,
-                    b'\\' => element.push(*quoted.next()?),
-                    byte => element.push(byte),
-                }
-            }
-            rest = quoted.as_slice().trim_ascii_start();
-            elements.push(Some(element));
-        } else {
-            let end = rest.iter().position(|it| b",{}\"\\".contains(it)).unwrap_or(rest.len());
-            let element = rest.split_off(..end)?.trim_ascii_end();
-            if element.is_empty() {
-                return None;
-            }
-            elements.push((!element.eq_ignore_ascii_case(b"null")).then(|| element.to_vec()));
-        }
-    }
-    Some(elements)
 }

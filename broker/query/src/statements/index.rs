@@ -27,7 +27,8 @@ impl Runner<'_> {
         let Some(bound) = self.session.prepare(|| Lookup::of(plan))? else { return Ok(false) };
         let lines = lookup::respond(self.session, &bound, found, rows_max)?;
         let Some(lines) = lines else { return Ok(false) };
-        if let Some(execution) = self.execution {
+        // A lookup is reused while its topic is unchanged, which says nothing about a view.
+        if let Some(execution) = self.execution.filter(|_| plan.views().is_empty()) {
             let access = self.session.access().clone();
             let bind = || Lookup::of_prepared(query, &self.topics, execution.signature);
             let reusable = self.session.prepare(|| Reusable::new(&access, topic, bind))?;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use vltava_access::freshness::Tolerance;
 use vltava_sql::ast::{self, Name, Statement};
 use vltava_sql::response::{Confirmation, Line, Request, Summary};
-use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span};
+use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span, SqlState};
 
 use super::{Runner, row};
 use crate::lookup::Reusable;
@@ -25,6 +26,8 @@ pub struct Prepared {
     pub columns: Option<Vec<Column>>,
     /// Of its query, if it has one.
     pub signature: Signature,
+    /// The dialect in which its query was described, if it has one.
+    pub(crate) dialect: Option<u16>,
     /// Set by an execution that has needed no run.
     pub(crate) lookup: Mutex<Option<Arc<Reusable>>>,
 }
@@ -32,8 +35,8 @@ pub struct Prepared {
 /// How a prepared statement is executed.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Whether a failing row causes a warning instead of an error.
-    pub skips_errors: bool,
+    /// How stale its topics may be, and whether a failing row causes a warning instead of an error.
+    pub tolerance: Tolerance,
     /// The settings of the connection, by their names in lower case.
     pub settings: Arc<BTreeMap<String, String>>,
     /// The consent to what an earlier execution has described with [`Line::Confirm`].
@@ -50,6 +53,7 @@ impl Prepared {
             parameters,
             columns,
             signature: Signature::default(),
+            dialect: None,
             lookup: Mutex::default(),
         }
     }
@@ -63,6 +67,7 @@ fn fixed_columns(statement: &Statement) -> Option<Vec<Column>> {
         Statement::Describe(_) => {
             &[("field", Text), ("types", Text), ("nulls", BigInt), ("example", Text)]
         }
+        Statement::ShowCreate(..) => &[("statement", Text)],
         Statement::ShowTopics => {
             &[("topic", Text), ("partitions", Integer), ("kind", Text), ("declared_as", Text)]
         }
@@ -97,6 +102,8 @@ pub(crate) fn prepare(
     let mut runner = Runner::new(session, &request);
     let mut prepared = Prepared::new(statement, types);
     if let Some((query, emit_changes)) = query_of(&prepared.statement) {
+        runner.select_dialect(&prepared.statement)?;
+        prepared.dialect = Some(runner.topics.dialect);
         let mut signature =
             runner.bind(&|topics| Signature::of_query(query, emit_changes, now, topics, types))?;
         if emit_changes && signature.is_table {
@@ -113,6 +120,25 @@ pub(crate) fn prepare(
     Ok(prepared)
 }
 
+/// Describes a query again if its dialect has changed. Fails if its client would then need other types.
+fn in_present_dialect(
+    session: &mut Session,
+    prepared: &Prepared,
+) -> Result<Option<Prepared>, Stop> {
+    let dialect = session.sql().dialect_of(&prepared.statement, session.dialect)?;
+    if prepared.dialect.is_none_or(|it| it == dialect) {
+        return Ok(None);
+    }
+    let types: Vec<_> = prepared.parameters.iter().copied().map(Some).collect();
+    let again = prepare(session, prepared.statement.clone(), &types)?;
+    if again.columns != prepared.columns {
+        let message =
+            format!("the statement has other columns in dialect {dialect}, which now applies");
+        return Err(Stop::failed_with(SqlState::StaleStatement, message, "prepare it again"));
+    }
+    Ok(Some(again))
+}
+
 /// Returns the last line of the response.
 pub(crate) fn execute(
     session: &mut Session,
@@ -120,6 +146,8 @@ pub(crate) fn execute(
     arguments: &[Argument],
     options: &Options,
 ) -> Result<Line, Stop> {
+    let again = in_present_dialect(session, prepared)?;
+    let prepared = again.as_ref().unwrap_or(prepared);
     let request = Request { confirmed: options.confirmed.clone(), ..Request::default() };
     let execution = Some(Execution {
         signature: &prepared.signature,
@@ -127,7 +155,8 @@ pub(crate) fn execute(
         arguments,
         options,
     });
-    let mut runner = Runner { execution, ..Runner::new(session, &request) };
+    let mut runner =
+        Runner { execution, tolerance: options.tolerance, ..Runner::new(session, &request) };
     runner.topics.settings = Arc::clone(&options.settings);
     let last = runner.run(0, &prepared.statement)?;
     runner.session.flush()?;
@@ -151,7 +180,7 @@ impl Execution<'_> {
             }
             _ => None,
         };
-        Delivery { skips_errors: self.options.skips_errors, change_fields }
+        Delivery { skips_errors: self.options.tolerance.skips_errors, change_fields }
     }
 }
 

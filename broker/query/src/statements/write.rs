@@ -12,6 +12,7 @@ use vltava_findings::text::plural;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicId;
 use vltava_sql::ast::{Delete, Insert, Statement, TableName};
 use vltava_sql::response::{Line, Request};
@@ -46,6 +47,12 @@ pub(crate) fn stage(
 
 impl Runner<'_> {
     pub(super) fn bind_write<'s>(&mut self, statement: &'s Statement) -> Result<Write<'s>, Stop> {
+        self.select_dialect(statement)?;
+        if let Statement::Insert(Insert { table, .. }) | Statement::Delete(Delete { table, .. }) =
+            statement
+        {
+            self.check_not_view(table)?;
+        }
         let bound = self.try_bind(&|topics| Write::new(statement, topics))?;
         if let Statement::Insert(Insert { table, .. }) | Statement::Delete(Delete { table, .. }) =
             statement
@@ -90,7 +97,11 @@ impl Runner<'_> {
         let write = self.bind_write(statement)?;
         let access = self.session.access().clone();
         let name = write.topic();
-        let topic = access.topic(Operation::Write, name).map_err(|_| {
+        let topic = access.topic(Operation::Write, name).map_err(|code| {
+            if code == ErrorCode::InvalidTopicException {
+                let message = format!("{name} belongs to a materialized view");
+                return failed(message, "write to another topic", SqlState::WrongObjectType);
+            }
             let permission = command::permission(Operation::Write, ResourceType::Topic, name);
             let help = format!("this needs the permission `{permission}`");
             failed(

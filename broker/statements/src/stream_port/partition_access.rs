@@ -51,6 +51,8 @@ pub(super) struct ClusterPartition {
     /// Whether it serves a client of another node instead. A client may read the intact part of a damaged
     /// log, and may wait at any offset up to the log's end, so uncommitted records count as withheld.
     pub(super) is_for_client: bool,
+    /// Whether the topic belongs to a materialized view, and this pipeline is another one.
+    pub(super) is_of_other_view: bool,
     /// In whose turn remote records are downloaded.
     pub(super) user: Principal,
 }
@@ -75,6 +77,7 @@ impl ClusterPartition {
             way: OnceLock::new(),
             tasks,
             is_for_client: false,
+            is_of_other_view: false,
             user: Principal::System("pipelines"),
         }
     }
@@ -196,6 +199,11 @@ impl PartitionAccess for ClusterPartition {
         batch: &Bytes,
     ) -> Result<Pending<AppendError>, AppendError> {
         let node = self.node.upgrade().ok_or(AppendError::Elsewhere(None))?;
+        if self.is_of_other_view {
+            return Err(AppendError::Invalid(
+                "the topic belongs to a materialized view".to_owned(),
+            ));
+        }
         // An epoch can only be that of a local leader.
         let way = if epoch.is_some() { &Route::Here } else { self.way(&node)? };
         match way {

@@ -11,11 +11,14 @@ use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::Caller;
 use vltava_metadata::statements::{Fence, Statement, Uses, namespace_of};
+use vltava_metadata::views::ViewResult;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicName;
 
 use super::{CHANGELOG_CONFIG, access, create, new_topic};
 
+/// 16 MiB. Only complete segments are compacted, and a query reads every record that is not.
+const TABLE_SEGMENT_BYTES: &str = "16777216";
 const REBUILT_ROWS: &[(&str, &str)] = &[("cleanup.policy", "delete")];
 /// A database needs only the newest row of a key. Deletions wait a year for one that is down, or restored.
 const DATABASE_ROWS: &[(&str, &str)] =
@@ -66,7 +69,8 @@ impl Running {
             let topic = new_topic(&name, partitions, &[&CHANGELOG_CONFIG[..], policy].concat());
             return create(node, topic, follows, Some(self)).await;
         }
-        if !uses.writes_to(&name) {
+        // The topics of a materialized view are created and deleted with it.
+        if !uses.writes_to(&name) || uses.is_view {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
         let owner = self.owner(node)?;
@@ -79,19 +83,26 @@ impl Running {
     }
 }
 
-/// An output of a statement, as it is created if it does not exist: with as many partitions as the largest
-/// input has, and compacted if it is a table.
+/// An output of a statement, as it is created if it does not exist. It is compacted if it is a table.
 pub(crate) fn output_topic(uses: &Uses, name: &str) -> NewTopic {
     let configs: &[_] = if uses.table.as_deref() == Some(name) {
-        &[("cleanup.policy", "compact"), (ROWS, ROWS_TABLE)]
+        &[("cleanup.policy", "compact"), (ROWS, ROWS_TABLE), ("segment.bytes", TABLE_SEGMENT_BYTES)]
     } else if uses.has_old_timestamps {
         &[("retention.ms", "-1")]
     } else {
         &[]
     };
-    new_topic(&TopicName::new(name), widest(uses), configs)
+    let mut topic = new_topic(&TopicName::new(name), widest(uses), configs);
+    let view = uses.result.as_ref().filter(|_| uses.table.as_deref() == Some(name));
+    for (key, value) in view.into_iter().flat_map(ViewResult::settings) {
+        topic.configs.retain(|(other, _)| other != key);
+        topic.configs.push((key.to_owned(), Some(value)));
+    }
+    topic
 }
 
+/// The partitions of a new output: the width of a materialized view, or else those of the largest input.
 fn widest(uses: &Uses) -> i32 {
-    uses.reads.values().copied().max().unwrap_or(1)
+    let width = uses.width.filter(|_| uses.is_view);
+    width.or(uses.reads.values().copied().max()).unwrap_or(1)
 }

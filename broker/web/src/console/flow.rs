@@ -25,6 +25,12 @@ async fn flow(cx: RequestContext) -> Response {
     let mut clients = cluster.clients();
     let pipelines = cluster.pipelines();
     let total = topics.len();
+    let metadata = cx.access().metadata();
+    let is_view = |name: &str| metadata.view_owning(name) == Some(name);
+    // Each materialized view has a topic for errors, which is usually empty.
+    topics.retain(|it| {
+        metadata.view_owning(&it.name).is_none() || is_view(&it.name) || it.records != Some(0)
+    });
     let mut used: HashSet<&String> = HashSet::new();
     used.extend(groups.iter().flat_map(|group| &group.stats.topics));
     used.extend(clients.iter().flat_map(|client| &client.writes));
@@ -39,8 +45,10 @@ async fn flow(cx: RequestContext) -> Response {
     groups.retain(|group| is_shown(&group.stats.topics));
     groups.truncate(MAP_TOPICS_MAX);
     clients.retain(|client| is_shown(&client.writes));
+    let views: Vec<_> = topics.iter().map(|it| &it.name).filter(|name| is_view(name)).collect();
     Json(json!({
         "topics": topics,
+        "views": views,
         "total": total,
         "pipelines": pipelines,
         "workers": WorkerCalls::of_all(&cluster.nodes),

@@ -101,6 +101,8 @@ async fn abilities(
     };
     let write_rejection = if topic.kind() != TopicKind::Data {
         Some(produce::INTERNAL)
+    } else if cx.access().metadata().view_owning(&name).is_some() {
+        Some("Only its materialized view can write to this topic.")
     } else if cx.may_change(Operation::Write, Resource::Topic(name.as_str().into())) {
         None
     } else {

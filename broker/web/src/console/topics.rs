@@ -34,7 +34,7 @@ pub(super) struct TopicRow {
     partitions: usize,
     /// The greatest replication factor of a partition.
     replicas: usize,
-    records: Option<i64>,
+    pub(super) records: Option<i64>,
     bytes: Option<u64>,
     pub(super) records_per_s: Option<f64>,
     /// The remaining fields are set by [`TopicRow::add_details`]. Partitions without a leader.

@@ -25,8 +25,9 @@ function tables(flow) {
     };
     return { key, label, class: "neighbors", sort: (row) => Object.values(row[key]).flat().join(" "), cell };
   };
+  const kindOf = (name) => (flow.views.includes(name) ? " (materialized view)" : "");
   const columns = [
-    { key: "name", label: "Topic", cell: (row) => link("topic", row.name) },
+    { key: "name", label: "Topic", cell: (row) => [link("topic", row.name), kindOf(row.name)] },
     { key: "records_per_s", label: "Records in", numeric: true, wide: true, cell: (row) => rate(row.records_per_s) },
     neighbors("from", "Written by"),
     neighbors("to", "Read by"),

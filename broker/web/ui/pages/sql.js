@@ -108,8 +108,10 @@ async function run(request) {
     error: (error) => ((ending = ""), done.push(failure(error, request.sql))),
     end: () => (ending = request.dry_run ? "This is a preview." : "Done."),
     confirm({ changes, confirmed }) {
-      ending = "Not replaced yet.";
-      const replace = button("Replace it", () => run({ ...request, confirmed }), { danger: true });
+      const loses = confirmed.token.endsWith("-loses-history");
+      ending = loses ? "Not changed yet." : "Not replaced yet.";
+      const again = () => run({ ...request, confirmed, accept_loss: loses });
+      const replace = button(loses ? "Accept the loss" : "Replace it", again, { danger: true });
       done.push(card(changes.map((text) => h("p", null, text)), h("div", { class: "actions" }, replace)));
     },
   };

@@ -2,7 +2,7 @@
 //!
 //! The shapes of stores contain these texts. If one changes, running statements lose their state.
 
-use super::cast::Type;
+use super::cast::Cast;
 use crate::ast::{
     BinaryOperator, Call, Expr, ExprKind, Frame, FrameBound, Name, OrderBy, SelectItem,
     SubqueryKind,
@@ -60,7 +60,7 @@ impl Printer<'_> {
                 words.join(" ") + " END"
             }
             ExprKind::Cast { value, to, is_try } => {
-                let to = Type::named(to).map_or_else(|_| to.name.text.clone(), |to| to.to_string());
+                let to = Cast::named(to).map_or_else(|_| to.name.text.clone(), |to| to.to_string());
                 if *is_try {
                     format!("try_cast({} AS {to})", self.text(value))
                 } else {
@@ -181,7 +181,7 @@ pub(crate) fn quoted(name: &str) -> String {
     if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
 }
 
-fn symbol(operator: BinaryOperator) -> &'static str {
+pub(crate) fn symbol(operator: BinaryOperator) -> &'static str {
     match operator {
         BinaryOperator::Add => "+",
         BinaryOperator::Subtract => "-",

@@ -5,6 +5,7 @@ use std::fmt;
 use super::Outcome;
 use crate::ast::TypeName;
 use crate::error::{SqlError, SqlState, closest};
+use crate::value::array::{quoted_element, text_elements};
 use crate::value::time::{self, Written};
 use crate::value::{Arena, DIGITS_MAX, Decimal, Failure, Rounding, Value};
 
@@ -22,6 +23,8 @@ pub(crate) enum Type {
     Date,
     Interval,
     Json,
+    /// Its values are texts in lower case, with four dashes.
+    Uuid,
 }
 
 /// The first name of each type is the canonical one.
@@ -38,6 +41,7 @@ const TYPES: &[(Type, &[&str])] = &[
     (Type::Date, &["date"]),
     (Type::Interval, &["interval"]),
     (Type::Json, &["jsonb", "json"]),
+    (Type::Uuid, &["uuid"]),
 ];
 
 impl Type {
@@ -75,20 +79,6 @@ impl Type {
         }
     }
 
-    /// Casts each element of an array.
-    pub(super) fn cast_elements<'a>(self, array: Value<'a>, arena: &'a Arena) -> Outcome<'a> {
-        let mut texts = Vec::new();
-        for element in array.elements(arena)? {
-            let mut element = element?;
-            // An element is JSON already, so a string must not be parsed again.
-            if !element.is_null() && self != Self::Json {
-                element = self.cast(element, false, arena)?;
-            }
-            texts.push(element.to_json(arena)?);
-        }
-        Ok(Value::Json(arena.text(&format!("[{}]", texts.join(",")))))
-    }
-
     /// Casts a value that is not NULL. With `is_try`, one that does not fit becomes NULL.
     pub(crate) fn cast<'a>(self, value: Value<'a>, is_try: bool, arena: &'a Arena) -> Outcome<'a> {
         let cast = match (self, value) {
@@ -98,6 +88,7 @@ impl Type {
             }),
             (Self::Json, Value::Text(text)) => Value::parse_json(text.as_bytes(), arena).ok(),
             (Self::Json, _) => Some(value),
+            (Self::Uuid, _) => to_uuid(value, arena).map(Value::Text),
             (Self::Bool, _) => to_bool(value).map(Value::Bool),
             (Self::Integer(bits), _) => to_integer(value, bits).map(Value::integer),
             (Self::Decimal(digits), _) => to_decimal(value, digits).map(Value::Number),
@@ -123,6 +114,135 @@ impl Type {
             }
             _ => Err(Failure::new(format_args!("cannot cast {} to {self}", value.described()))),
         }
+    }
+}
+
+/// A cast to a type, or to an array of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cast {
+    pub(crate) to: Type,
+    pub(crate) is_array: bool,
+    /// Whether the type of the value is known, so that PostgreSQL's rules apply. A time without an offset is
+    /// then in UTC. That of a JSON field could be in any zone.
+    pub(crate) is_typed: bool,
+    /// The type of the elements, if the value is known to be an array.
+    elements: Option<Type>,
+}
+
+impl From<Type> for Cast {
+    fn from(to: Type) -> Self {
+        Self { to, is_array: false, is_typed: false, elements: None }
+    }
+}
+
+impl Cast {
+    pub(crate) fn named(written: &TypeName) -> Result<Self, SqlError> {
+        let element = written.element();
+        let to = Type::named(element.as_ref().unwrap_or(written))?;
+        Ok(Self { is_array: element.is_some(), ..to.into() })
+    }
+
+    /// The same cast for values that are known to be results of another one.
+    pub(crate) fn after(self, source: Self) -> Self {
+        Self { is_typed: true, elements: source.is_array.then_some(source.to), ..self }
+    }
+
+    /// Whether it gives PostgreSQL's text of an array.
+    pub(crate) fn prints_array(self) -> bool {
+        self.elements.is_some() && !self.is_array && matches!(self.to, Type::Text(_))
+    }
+
+    /// Casts a value that is not NULL. With `is_try`, one that does not fit becomes NULL.
+    #[inline]
+    pub(crate) fn apply<'a>(self, value: Value<'a>, is_try: bool, arena: &'a Arena) -> Outcome<'a> {
+        if self.prints_array() {
+            return self.to.cast(self.print(value, arena)?, is_try, arena);
+        }
+        if !self.is_array {
+            return self.scalar(value, is_try, arena);
+        }
+        match self.array(value, arena) {
+            Err(_) if is_try => arena.charge(0).map(|()| Value::Null),
+            cast => cast,
+        }
+    }
+
+    #[inline]
+    fn scalar<'a>(self, value: Value<'a>, is_try: bool, arena: &'a Arena) -> Outcome<'a> {
+        let value = match (self.to, value) {
+            _ if !self.is_typed => value,
+            (Type::Instant, _) => {
+                value.to_time().and_then(Value::micros).map_or(value, Value::Instant)
+            }
+            // Such a text is valid, but may be out of range.
+            (Type::Integer(_), Value::Text(text)) if text.trim_ascii().parse::<i128>().is_ok() => {
+                Decimal::parse(text.trim_ascii()).map_or(value, Value::Number)
+            }
+            _ => value,
+        };
+        self.to.cast(value, is_try, arena)
+    }
+
+    /// The elements of an array, with the types that JSON lacks.
+    fn elements<'a>(self, array: Value<'a>, arena: &'a Arena) -> Result<Vec<Value<'a>>, Failure> {
+        let restore = |element: Value<'a>| match self.elements {
+            Some(ty) if ty != Type::Json && !element.is_null() => ty.cast(element, false, arena),
+            _ => Ok(element),
+        };
+        let each = array.elements(arena)?.map(|element| {
+            arena.charge(size_of::<Value<'_>>())?;
+            restore(element?)
+        });
+        each.collect()
+    }
+
+    /// The value is an array of JSON, its text, or PostgreSQL's text of an array.
+    fn array<'a>(self, value: Value<'a>, arena: &'a Arena) -> Outcome<'a> {
+        let invalid = || Failure::new("the text is not a valid array with one dimension");
+        let (elements, are_texts) = match value {
+            Value::Text(text) if text.starts_with('[') => {
+                let array = Value::parse_json(text.as_bytes(), arena).map_err(|_| invalid())?;
+                (self.elements(array, arena)?, false)
+            }
+            Value::Text(text) => {
+                // Every other byte can be an element.
+                arena.charge(text.len() * size_of::<Value<'_>>())?;
+                let all = text_elements(text.as_bytes(), usize::MAX).ok_or_else(invalid)?;
+                let value =
+                    |bytes: Vec<u8>| Value::Text(arena.text(&String::from_utf8_lossy(&bytes)));
+                (all.into_iter().map(|it| it.map_or(Value::Null, value)).collect(), true)
+            }
+            _ => (self.elements(value, arena)?, false),
+        };
+        let mut texts = Vec::new();
+        for element in elements {
+            // An element of JSON must not be parsed again.
+            let cast = match element {
+                Value::Null => element,
+                _ if self.to == Type::Json && !are_texts => element,
+                _ if element.is_array() => return Err(Failure::new("an array has one dimension")),
+                _ => self.scalar(element, false, arena)?,
+            };
+            texts.push(cast.to_json(arena)?);
+        }
+        Ok(Value::Json(arena.text(&format!("[{}]", texts.join(",")))))
+    }
+
+    fn print<'a>(self, array: Value<'a>, arena: &'a Arena) -> Outcome<'a> {
+        let mut texts = Vec::new();
+        for element in self.elements(array, arena)? {
+            texts.push(match element {
+                Value::Bool(value) => if value { "t" } else { "f" }.into(),
+                _ => element.to_text(arena)?.map_or("NULL".into(), quoted_element),
+            });
+        }
+        Ok(Value::Text(arena.text(&format!("{{{}}}", texts.join(",")))))
+    }
+}
+
+impl fmt::Display for Cast {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.to, if self.is_array { "[]" } else { "" })
     }
 }
 
@@ -153,6 +273,24 @@ pub(crate) fn to_bool(value: Value<'_>) -> Option<bool> {
         }
         _ => None,
     }
+}
+
+/// As in PostgreSQL, the digits may be in braces, and a dash may follow each four of them.
+fn to_uuid<'a>(value: Value<'a>, arena: &'a Arena) -> Option<&'a str> {
+    let Value::Text(text) = value else { return None };
+    let inner = text.strip_prefix('{').and_then(|it| it.strip_suffix('}')).unwrap_or(text);
+    let mut rest = inner.as_bytes();
+    let mut normal = [b'-'; 36];
+    for start in [0, 4, 9, 14, 19, 24, 28, 32] {
+        if start > 0 {
+            rest = rest.strip_prefix(b"-").unwrap_or(rest);
+        }
+        let digits = rest.split_off(..4).filter(|it| it.iter().all(u8::is_ascii_hexdigit))?;
+        normal[start..start + 4].copy_from_slice(digits);
+    }
+    normal.make_ascii_lowercase();
+    let normal = str::from_utf8(&normal).ok().filter(|_| rest.is_empty())?;
+    Some(if normal == text { text } else { arena.text(normal) })
 }
 
 fn to_integer(value: Value<'_>, bits: u32) -> Option<i64> {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::aggregate::{AGGREGATES, Aggregate};
 use super::canonical::{canonical, children};
-use super::cast::Type;
-use super::functions::{self, Args, Body, Function, Param, json};
+use super::cast::Cast;
+use super::functions::{self, Args, Body, Function, Param, json, number};
+use super::typing::{self, Operation, Typing};
 use super::{Call, Label, Program, Run, Step, operators};
 use crate::ast::{self, BinaryOperator, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError, SqlState};
@@ -30,6 +31,11 @@ pub(crate) trait Scope {
     /// Counts the memory of a compiled regular expression, and fails if the statement has too much.
     fn charge_bytes(&mut self, _span: Span, _bytes: usize) -> Result<(), SqlError> {
         Ok(())
+    }
+
+    /// How the types of its operands change a node. It is asked after those are compiled.
+    fn typing(&mut self, expr: &Expr) -> Result<Typing, SqlError> {
+        Typing::untyped(expr)
     }
 
     /// What a path starts with, and how many of its names that takes. The rest are fields of that value.
@@ -246,6 +252,16 @@ impl Code {
         self.folded(call, args)
     }
 
+    fn cast(self, to: Cast, is_try: bool, value: Self) -> Result<Self, SqlError> {
+        self.unary(Arc::new(move |values, arena| to.apply(values[0], is_try, arena)), value)
+    }
+
+    /// The same expression with a cast that it does not show.
+    fn converted(self, to: Option<Cast>) -> Result<Self, SqlError> {
+        let Some(to) = to else { return Ok(self) };
+        Self { is_literal: false, ..self.fresh() }.cast(to, false, self)
+    }
+
     /// Like [`Code::call`], but makes the call now if all arguments are constant.
     fn folded(self, call: Call, args: Vec<Self>) -> Result<Self, SqlError> {
         let constants: Option<Vec<_>> = args.iter().map(Self::as_constant).collect();
@@ -385,7 +401,10 @@ impl Compiler<'_> {
         let function = match &expr.kind {
             ExprKind::Path(path) => return self.path(expr, path),
             ExprKind::Call(call) if call.name.text == "current_date" && call.args.is_empty() => {
-                return self.expr(&current_date(call));
+                let is_misplaced = |error: &SqlError| *error == misplaced_now(error.span);
+                let date = self.expr(&current_date(call));
+                return date
+                    .map_err(|it| if is_misplaced(&it) { misplaced_date(it.span) } else { it });
             }
             ExprKind::Call(call) => Some(resolve(call)?),
             _ => None,
@@ -403,9 +422,25 @@ impl Compiler<'_> {
         function: Option<&Function>,
         args: Vec<Code>,
     ) -> Result<Code, SqlError> {
-        let code = combine(expr, function, args)?;
+        let Typing { operands, operation, result } = self.scope.typing(expr)?;
+        let casts = operands.into_iter().chain(std::iter::repeat(None));
+        let args = args.into_iter().zip(casts).map(|(arg, to)| arg.converted(to));
+        let mut args = args.collect::<Result<Vec<_>, _>>()?;
+        let code = match operation {
+            None => combine(expr, function, args)?,
+            Some(Operation::Quotient) => Code::empty(expr).function(&number::QUOTIENT, args)?,
+            Some(Operation::Cast(to)) => {
+                let is_try = matches!(expr.kind, ExprKind::Cast { is_try: true, .. });
+                Code::empty(expr).cast(to, is_try, args.swap_remove(0))?
+            }
+            Some(Operation::Concat(are_arrays)) => {
+                let code = Code::empty(expr);
+                let call = code.call_of(typing::concat(are_arrays), &[], &args, false);
+                code.folded(call, args)?
+            }
+        };
         self.scope.charge_bytes(expr.span, code.regex_bytes)?;
-        Ok(code)
+        code.converted(result)
     }
 
     fn path(&mut self, expr: &Expr, path: &[Name]) -> Result<Code, SqlError> {
@@ -443,18 +478,8 @@ fn combine(
         (ExprKind::Or(_), _) => return code.logic(true, args),
         (ExprKind::Case { value, .. }, _) => return code.case(value.is_some(), args),
         (ExprKind::In { .. }, _) => return code.membership(args),
-        (ExprKind::Cast { value, to, is_try }, _) => {
-            if let (ExprKind::Parameter(_), Some(element), false) =
-                (&value.kind, to.element(), *is_try)
-            {
-                let to = Type::named(&element)?;
-                let run: Run = Arc::new(move |values, arena| to.cast_elements(values[0], arena));
-                return code.unary(run, args.swap_remove(0));
-            }
-            let to = Type::named(to)?;
-            let is_try = *is_try;
-            let run: Run = Arc::new(move |values, arena| to.cast(values[0], is_try, arena));
-            return code.unary(run, args.swap_remove(0));
+        (ExprKind::Cast { to, is_try, .. }, _) => {
+            return code.cast(Cast::named(to)?, *is_try, args.swap_remove(0));
         }
         (ExprKind::Call(call), _) if call.name.text == "coalesce" => return code.coalesce(args),
         (ExprKind::Call(call), _) if call.name.text == "reject" => {
@@ -493,8 +518,7 @@ fn resolve(call: &ast::Call) -> Result<&'static Function, SqlError> {
         return error(format!("the aggregate {name} is not allowed here"), help);
     }
     if name == "now" {
-        let help = "write _time, which is the same whenever the record is processed";
-        return error("now() is not allowed in a pipeline".into(), help);
+        return Err(misplaced_now(call.name.span));
     }
     let function = functions::find(&call.name, call.args.len(), AGGREGATES.iter().map(|it| it.0))?;
     if !call.order_by.is_empty() {
@@ -504,6 +528,22 @@ fn resolve(call: &ast::Call) -> Result<&'static Function, SqlError> {
         return error(format!("{name} is not an aggregate"), "remove DISTINCT and FILTER");
     }
     Ok(function)
+}
+
+/// The error for `now()` in a stored statement, anywhere but in a time filter.
+pub(crate) fn misplaced_now(span: Span) -> SqlError {
+    let help = "write WHERE time > now() - INTERVAL '1 hour' to keep recent rows, or _time for the time of a \
+        record; for anything else, use now() in the query that reads the result";
+    SqlError::new(span, "a stored statement can use now() only to keep recent rows", help)
+        .with_state(SqlState::FeatureNotSupported)
+}
+
+/// The same for `current_date`. A date has no zone, so its filter needs one.
+fn misplaced_date(span: Span) -> SqlError {
+    let help = "write WHERE day::timestamp AT TIME ZONE 'UTC' > now() - INTERVAL '7 days' to keep recent \
+        rows; for anything else, use current_date in the query that reads the result";
+    SqlError::new(span, "a stored statement cannot use current_date", help)
+        .with_state(SqlState::FeatureNotSupported)
 }
 
 /// `now()::date`, because the scope knows the time.

@@ -1,7 +1,8 @@
 //! Groups and their aggregates.
 //!
 //! ```text
-//! state   0xFA | rows i64 | for each aggregate: hash of its text u32 | part
+//! state   0xFA | the spelling of the key, if it has one | rows i64
+//!         | for each aggregate: hash of its text u32 | part
 //!         | with a written key: 0 u32 | part with the typed key
 //! set     for each value: part with its key | how often it is there i64
 //! ```
@@ -10,16 +11,18 @@
 //! others continue.
 //!
 //! `DISTINCT` needs the values that a group has had. Where a record is in one group, and none leaves it, each
-//! value is a [mark](super::distinct), which lets only the first one through. Otherwise they are a set in
-//! the state of the group, which is rewritten for each record, and so has a limit.
+//! value is a [mark](super::distinct), which lets only the first one through. Otherwise the group's operator
+//! stores the [`values`]. Before dialect 3, they are a set in the state of the group instead, which is
+//! rewritten for each record, and so has a limit.
 
 mod partial;
+mod values;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{
-    Buffer, Chain, RawRecord, Stream, Timestamp, Windowed, expiring, raw, sessions,
+    Buffer, Chain, Distinct, RawRecord, Stream, Timestamp, Windowed, expiring, raw, sessions,
 };
 
 use super::bytes::{
@@ -27,6 +30,7 @@ use super::bytes::{
 };
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
+use super::spelling::Spelling;
 use super::{Branch, Lowering, Records, checked};
 use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
@@ -60,6 +64,8 @@ struct Call {
     function: Aggregate,
     is_distinct: bool,
     has_set: bool,
+    /// Whether its [`values`] are rows of their own. They are added to its part separately.
+    has_rows: bool,
     result: Slot,
 }
 
@@ -72,7 +78,9 @@ pub(super) struct Groups {
 }
 
 /// The state of a group.
+#[derive(Default)]
 struct State<'a> {
+    spelling: Spelling<'a>,
     rows: i64,
     all: &'a [u8],
     /// What follows the part that was last found.
@@ -93,10 +101,12 @@ impl Lowering<'_> {
             Some(WindowKind::Tumble(windows)) => (true, Some(windows)),
             Some(_) => (false, None),
         };
+        let stores_values = tree.rules.stores_distinct_values && !has_marks && !is_over_table;
         let mut calls = Vec::<Call>::new();
         let mut texts = Vec::new();
         for call in &used {
-            let has_set = call.is_distinct && !has_marks;
+            let has_rows = call.is_distinct && stores_values;
+            let has_set = call.is_distinct && !has_marks && !has_rows;
             let mut text =
                 tree.columns[call.input].text.clone() + if has_set { " in a set" } else { "" };
             while calls.iter().any(|other| other.id == hash(&text).to_be_bytes()) {
@@ -104,7 +114,7 @@ impl Lowering<'_> {
             }
             let id = hash(&text).to_be_bytes();
             let AggregateCall { function, is_distinct, result, .. } = **call;
-            calls.push(Call { id, function, is_distinct, has_set, result });
+            calls.push(Call { id, function, is_distinct, has_set, has_rows, result });
             texts.push(text);
         }
         let stores_key = input.key.form == KeyForm::Written;
@@ -116,7 +126,8 @@ impl Lowering<'_> {
         self.has_partials |= partials.is_some();
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
         let branches = self.input_branches(input, &format);
-        let encode = checked_inputs(plan, &format, &calls);
+        let encode =
+            checked_inputs(plan, &format, &calls, self.spelled_key(&input.key.slots, needed));
         let combine = |records: Records| match &partials {
             Some(partials) => records.combine(partials.clone()).boxed(),
             None => records,
@@ -130,6 +141,7 @@ impl Lowering<'_> {
         let rounds = tree.rules.rounds_aggregates && !is_over_table;
         let aggregates =
             Arc::new(Aggregates { calls, input: format, is_over_table, stores_key, rounds });
+        let distinct = self.distinct_values(store, &aggregates, &texts);
         let version = self.keep(store, &[]);
         let added = self.stores.last_mut().expect("it was just added");
         added.aggregates = texts;
@@ -138,7 +150,7 @@ impl Lowering<'_> {
         let records = if partials.is_some() && window.is_none() {
             accumulate_with_time(records, &store.name, aggregates.clone(), &version)
         } else {
-            self.accumulate(records, plan, (&aggregates, keep)).version(&version)
+            self.accumulate(records, plan, (&aggregates, keep), distinct).version(&version)
         };
         let groups = Groups { aggregates, keys: input.key.slots.clone(), window: window.clone() };
         if let Some(window) = window.as_ref().filter(|_| tree.options.emits_updates()) {
@@ -146,6 +158,12 @@ impl Lowering<'_> {
         }
         let is_table = window.is_none();
         Branch { is_table, is_settled: is_table, ..self.branch(records, Layout::Groups(groups)) }
+    }
+
+    /// The columns whose [spelling](super::spelling) the rows of a group carry: its whole key, or none.
+    pub(super) fn spelled_key(&self, key: &[Slot], needed: &Slots) -> Vec<Slot> {
+        let is_read = key.iter().any(|slot| needed.contains(slot));
+        if self.tree.rules.keeps_spellings && is_read { key.to_vec() } else { Vec::new() }
     }
 
     /// The updates of windows as a table, whose key ends with the window.
@@ -176,6 +194,7 @@ impl Lowering<'_> {
         records: Records,
         plan: &Aggregation,
         (aggregates, keep): (&Arc<Aggregates>, Option<Duration>),
+        distinct: Option<Distinct>,
     ) -> Records {
         let name = &plan.store.name;
         let own = aggregates.clone();
@@ -183,13 +202,14 @@ impl Lowering<'_> {
             None => {
                 let store = keep.map_or_else(|| name.into(), |keep| expiring(name, keep));
                 records
-                    .aggregate(store, raw(), move |state, row, out| {
+                    .aggregate_distinct(store, distinct, raw(), move |state, row, out| {
                         own.update(state.flatten(), row.value, out);
                     })
                     .boxed()
             }
             Some(WindowKind::Tumble(windows) | WindowKind::Hop(windows)) => self
                 .windowed(records, windows.clone().grace(self.grace()))
+                .distinct(distinct)
                 .aggregate(name, raw(), move |state, row, out| {
                     own.update(state.flatten(), row.value, out);
                 })
@@ -197,6 +217,7 @@ impl Lowering<'_> {
             Some(WindowKind::Session(gap)) => {
                 let merging = aggregates.clone();
                 self.windowed(records, sessions(*gap).grace(self.grace()))
+                    .distinct(distinct)
                     .aggregate(
                         name,
                         raw(),
@@ -237,7 +258,12 @@ fn accumulate_with_time(
 }
 
 /// Writes the inputs of the aggregates. One of the wrong type fails here, where its record is still whole.
-fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Encode {
+fn checked_inputs(
+    plan: &Aggregation,
+    format: &RowFormat,
+    calls: &[Call],
+    spelled: Vec<Slot>,
+) -> Encode {
     let functions = calls.iter().map(|call| call.function).zip(format.slots().iter().copied());
     let functions: Vec<_> = functions.filter(|it| it.0 != Aggregate::Count).collect();
     let format = format.clone();
@@ -251,6 +277,7 @@ fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Enc
             function.check(slots[*slot])?;
         }
         let start = out.len();
+        Spelling::write(&spelled, slots, out);
         format.write(slots, out);
         // The operator checks its limits only when it has stored the row in all its windows.
         let bytes = || out.len() - start + keys.iter().map(|key| slots[*key].size()).sum::<usize>();
@@ -278,12 +305,12 @@ impl Aggregates {
                 return Ok(());
             }
             let has_others = rows > i64::from(new.is_some());
-            let (old, new) = (self.inputs(old, arena)?, self.inputs(new, arena)?);
+            let ((_, old), (spelling, new)) = (self.inputs(old, arena)?, self.inputs(new, arena)?);
             // Successive parts that do not change are copied together.
             let (mut parts, mut uncopied) = (arena.buffer(), state.rest);
             for (at, call) in self.calls.iter().enumerate() {
                 let old = old.get(at).unwrap_or(&Value::Null);
-                let new = new.get(at).unwrap_or(&Value::Null);
+                let new = new.get(at).filter(|_| !call.has_rows).unwrap_or(&Value::Null);
                 let rest = state.rest;
                 let before = match state.next_part(call.id) {
                     Some([_, ..]) if old.is_null() && new.is_null() => continue,
@@ -309,7 +336,7 @@ impl Aggregates {
                 let length = length_of(Some(&parts[start..]));
                 parts[start - length.len()..start].copy_from_slice(&length);
             }
-            State::begin(rows, out);
+            State::begin(state.spelling.unite(spelling), rows, out);
             out.bytes(&parts);
             out.bytes(&uncopied[..uncopied.len() - state.rest.len()]);
             if self.stores_key {
@@ -321,23 +348,24 @@ impl Aggregates {
         });
     }
 
-    /// An input that a row lacks is NULL: the row is older than its aggregate. So is one that the
-    /// [marks](super::distinct) list as repeated.
+    /// The spelling and the inputs of a row. An input that it lacks is NULL: the row is older than its
+    /// aggregate. So is one that the [marks](super::distinct) list as repeated.
     fn inputs<'a>(
         &self,
         row: Option<&'a [u8]>,
         arena: &'a Arena,
-    ) -> Result<&'a [Value<'a>], Failure> {
-        let Some(row) = row else { return Ok(&[]) };
+    ) -> Result<(Spelling<'a>, &'a [Value<'a>]), Failure> {
+        let Some(row) = row else { return Ok(Default::default()) };
         let inputs = arena.slots(self.input.slots().len());
         let [row, repeated] =
             if row.starts_with(&[PAIR]) { read_pair(Some(row))? } else { [Some(row), None] };
-        self.input.read_some(row.unwrap_or_default(), inputs)?;
+        let (spelling, row) = Spelling::split(row.unwrap_or_default());
+        self.input.read_some(row, inputs)?;
         for at in repeated.unwrap_or_default().as_chunks().0 {
             *inputs.get_mut(usize::from(u16::from_be_bytes(*at))).ok_or_else(damaged)? =
                 Value::Null;
         }
-        Ok(inputs)
+        Ok((spelling, inputs))
     }
 
     fn merge(
@@ -348,12 +376,18 @@ impl Aggregates {
         out: &mut Buffer,
     ) -> Result<(), Failure> {
         let (mut one, mut other) = (State::new(one)?, State::new(other)?);
-        State::begin(one.rows + other.rows, out);
+        State::begin(one.spelling.unite(other.spelling), one.rows + other.rows, out);
         for call in &self.calls {
             let mut first = one.part(call.id)?;
             let mut second = other.part(call.id)?;
             let mut part = arena.buffer();
-            if call.has_set {
+            if call.has_rows {
+                part.extend_from_slice(if values::keeps_later(&one, &other) {
+                    second
+                } else {
+                    first
+                });
+            } else if call.has_set {
                 part.extend_from_slice(first);
                 while !second.is_empty() {
                     let (key, times) = next_in_set(&mut second)?;
@@ -438,7 +472,7 @@ impl Groups {
         if !self.keys.is_empty() {
             let keys = arena.slots(self.keys.len());
             let stored = self.aggregates.stores_key.then(|| state.part(KEY_ID)).transpose()?;
-            read_key(stored.or(record.key).unwrap_or_default(), keys)?;
+            state.spelling.read_key(stored.or(record.key).unwrap_or_default(), keys)?;
             self.keys.iter().zip(keys).for_each(|(slot, key)| slots[*slot] = *key);
         }
         Ok(())
@@ -447,14 +481,15 @@ impl Groups {
 
 impl<'a> State<'a> {
     fn new(state: Option<&'a [u8]>) -> Result<Self, Failure> {
-        let Some(state) = state else { return Ok(Self { rows: 0, all: &[], rest: &[] }) };
-        let rest = state.strip_prefix(&[STATE]).and_then(<[u8]>::split_first_chunk);
-        let (rows, all) = rest.ok_or_else(damaged)?;
-        Ok(Self { rows: i64::from_be_bytes(*rows), all, rest: all })
+        let Some(state) = state else { return Ok(Self::default()) };
+        let (spelling, rest) = Spelling::split(state.strip_prefix(&[STATE]).ok_or_else(damaged)?);
+        let (rows, all) = rest.split_first_chunk().ok_or_else(damaged)?;
+        Ok(Self { spelling, rows: i64::from_be_bytes(*rows), all, rest: all })
     }
 
-    fn begin(rows: i64, out: &mut Buffer) {
+    fn begin(spelling: Spelling<'_>, rows: i64, out: &mut Buffer) {
         out.bytes(&[STATE]);
+        out.bytes(spelling.0);
         out.int64(rows);
     }
 

@@ -6,6 +6,7 @@
 //! state   0xFA | see `aggregate`
 //! result  0xFB | part with the typed key | part with the JSON of a row
 //! partial 0xFC | the state of some rows of a group
+//! spelled 0xFD | see `spelling`
 //! list    part | part | …
 //! part    length u32, or 0xFFFFFFFF if it is missing | bytes
 //! ```
@@ -19,6 +20,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use vltava_streams::{Buffer, RawRecord};
 
+use super::spelling::Spelling;
 use crate::plan::hash;
 use crate::plan::tree::{Column, Key, KeyForm, Slot};
 use crate::value::{self, Arena, Failure, RowWriter, Value, read_value, with_arena, write_value};
@@ -31,6 +33,7 @@ pub(super) const PAIR: u8 = 0xf9;
 pub(super) const STATE: u8 = 0xfa;
 const RESULT: u8 = 0xfb;
 pub(super) const PARTIAL: u8 = 0xfc;
+pub(super) const SPELLING: u8 = 0xfd;
 /// The [typed key](value::key) of NULL.
 pub(super) const NULL_GROUP: &[u8] = &[0xff, 0];
 /// The key of the rows that a join of tables only counts, because their own key has a NULL.
@@ -334,9 +337,10 @@ pub(super) fn show(
     if is_internal && let Ok((_, Some(row))) = read_result(record.value) {
         return value.bytes(row);
     }
-    let Some(bytes @ [ROW | PAIR | STATE | PARTIAL, ..]) = record.value else { return };
+    let Some(bytes @ [ROW | PAIR | STATE | PARTIAL | SPELLING, ..]) = record.value else { return };
     let mut columns = BTreeMap::new();
-    if let Some(rows) = bytes.strip_prefix(&[PARTIAL, STATE]).and_then(<[u8]>::first_chunk)
+    if let Some(state) = bytes.strip_prefix(&[PARTIAL, STATE])
+        && let Some(rows) = Spelling::split(state).1.first_chunk()
         && is_internal
     {
         columns.insert("combined_rows", Value::integer(i64::from_be_bytes(*rows)));
@@ -345,7 +349,7 @@ pub(super) fn show(
     while let Some(part) = next.pop() {
         // Of a row before and after a change, the second replaces the first.
         next.extend(read_pair(Some(part)).into_iter().flatten().flatten().rev());
-        let known = columns_of(part).into_iter().flatten();
+        let known = columns_of(Spelling::split(part).1).into_iter().flatten();
         columns.extend(known.filter_map(|(id, value)| Some((texts.get(&id)?.as_str(), value))));
     }
     if columns.is_empty() && !is_internal && bytes[0] != STATE {

@@ -22,6 +22,7 @@ use smallvec::SmallVec;
 use vltava_streams::{Buffer, MarkStores, TimeWindows, Timestamp};
 
 use super::bytes::{PARTIAL, RowFormat, pair, write_pair};
+use super::spelling::Spelling;
 use super::{Lowering, Records, checked};
 use crate::plan::hash;
 use crate::plan::tree::{AggregateCall, Store};
@@ -94,7 +95,7 @@ impl Lowering<'_> {
             checked(|arena| {
                 let inputs = arena.slots(format.slots().len());
                 let mut bytes = arena.buffer();
-                format.read_some(record.value.unwrap_or_default(), inputs)?;
+                format.read_some(Spelling::split(record.value.unwrap_or_default()).1, inputs)?;
                 let mut repeated = SmallVec::<[[u8; 2]; 16]>::new();
                 for (store, positions) in positions.iter().enumerate() {
                     // The inputs of one store are equal, except where `FILTER` has made them NULL.

@@ -151,7 +151,7 @@ impl Lowering<'_> {
             }
             if let Some(name) = &input.repartition {
                 let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };
-                records = records.repartition(&name);
+                records = self.repartition(records, &name);
                 let texts = self.shaped_texts(columns);
                 let shape = if texts.is_empty() {
                     "repartition".to_owned()

@@ -127,7 +127,7 @@ impl Lowering<'_> {
     fn first_of_each_key(&mut self, records: Records, key: &Key) -> Records {
         self.needs_order = true;
         let store = self.own_store("written-keys", "typed keys of the result".to_owned());
-        let records = records.repartition(&format!("{}.by-key", store.name));
+        let records = self.repartition(records, &format!("{}.by-key", store.name));
         let first = records.process(&store.name, (raw(), raw()), raw(), |event, owner, work| {
             let Event::Record(record) = event else { return };
             checked(|_| {
@@ -301,7 +301,8 @@ impl Writer {
         from: Option<&'a [u8]>,
         arena: &'a Arena,
     ) -> Result<&'a [u8], Failure> {
-        let Output { originals, copied_id, is_dry, .. } = &self.output;
+        let Output { originals, copied_id, is_dry, untyped, .. } = &self.output;
+        untyped.iter().try_for_each(|(name, slot)| check_untyped(name, slots[*slot]))?;
         let row = self.row.write(gather(&self.fields, slots, arena), arena)?;
         // This also keeps what no schema describes, such as the unknown fields of Protobuf.
         let is_copied =
@@ -434,6 +435,18 @@ impl Writer {
     pub(super) fn key_text<'a>(&self, text: Option<&'a [u8]>) -> Result<&'a [u8], Failure> {
         text.or(self.output.has_null_key.then_some(NULL_TEXT)).ok_or_else(|| Failure::new(NULL_KEY))
     }
+}
+
+/// Fails if the readers of a column without a type would take its value for a text.
+fn check_untyped(name: &str, value: Value<'_>) -> Result<(), Failure> {
+    if value.micros().is_none() && !matches!(value, Value::Interval(_)) {
+        return Ok(());
+    }
+    Err(Failure::new(format_args!(
+        "{name} is {}, but its table declares no type for it: cast the column to {}",
+        value.described(),
+        value.type_name()
+    )))
 }
 
 /// The timestamp for a value of `_time`.

@@ -11,15 +11,16 @@ mod over;
 mod partial;
 mod recent;
 mod source;
+mod subtotals;
 
 use std::sync::Arc;
 
-use vltava_streams::Timestamp;
-use vltava_streams::weighted::{Route, Rows, Weighted, WeightedOperator};
+use vltava_streams::weighted::{ROW_BYTES_MAX, Route, Rows, Weighted, WeightedOperator};
+use vltava_streams::{Emitter, Timestamp};
 
 use super::bytes::{NULL_GROUP, NULL_TEXT, RowFormat, damaged, topic_key};
 use super::reader::{Layout, Reader};
-use super::{Lowering, WEIGHTED_SHUFFLE, prune};
+use super::{Branch, Lowering, Row, WEIGHTED_SHUFFLE, Write, prune};
 use crate::expr::Program;
 use crate::plan::tree::weighted::Weighted as Operator;
 use crate::plan::tree::{Key, KeyForm, Node, Op, Slot, Slots, Source, Store};
@@ -32,20 +33,50 @@ struct Table {
 }
 
 struct Part {
-    rows: Weighted,
-    columns: Vec<Slot>,
+    input: Input,
     /// The steps that have yet to run.
     ops: Vec<(Op, Option<Fields>)>,
     /// The values by whose text a shuffle has placed the rows.
     placed: Option<Vec<Slot>>,
+    /// Whether the rows have passed a shuffle.
+    is_shuffled: bool,
+}
+
+enum Input {
+    /// Weighted rows, and their columns.
+    Rows(Weighted, Vec<Slot>),
+    /// The records of a stream, each of which is a new row. The operator that parses them also runs the
+    /// steps, so a record that fails there is rejected, and never gets a weight.
+    Records(Box<Branch>),
+}
+
+/// Takes the keys and the rows that a step makes.
+trait Emit {
+    fn emit(&mut self, key: &[u8], row: &[u8]);
+}
+
+impl Emit for Rows {
+    #[inline]
+    fn emit(&mut self, key: &[u8], row: &[u8]) {
+        Self::emit(self, key, row);
+    }
+}
+
+impl Emit for Emitter {
+    #[inline]
+    fn emit(&mut self, key: &[u8], row: &[u8]) {
+        Self::emit(self, Some(key), Some(row));
+    }
 }
 
 /// Emits keys and rows for the slots of a row. If it fails, the row is absent and counts as failing.
-type WriteRow = Arc<dyn Fn(&[Value<'_>], &Arena, &mut Rows) -> Result<(), Failure> + Send + Sync>;
+type WriteRow =
+    Arc<dyn Fn(&[Value<'_>], &Arena, &mut dyn Emit) -> Result<(), Failure> + Send + Sync>;
 
 impl Table {
     fn new(rows: Weighted, columns: Vec<Slot>, placed: Option<Vec<Slot>>) -> Self {
-        Self { parts: vec![Part { rows, columns, ops: Vec::new(), placed }] }
+        let input = Input::Rows(rows, columns);
+        Self { parts: vec![Part { input, ops: Vec::new(), placed, is_shuffled: true }] }
     }
 }
 
@@ -59,6 +90,7 @@ impl Lowering<'_> {
             Source::Weighted(Operator::Changes(it)) => self.weighted_changes(it, &needed, span),
             Source::Weighted(Operator::Join(it)) => self.weighted_join(it, &needed, span),
             Source::Weighted(Operator::Group(it)) => self.weighted_group(it, &needed, span),
+            Source::Weighted(Operator::Subtotals(it)) => self.subtotals(it, span),
             Source::Weighted(Operator::Over(it)) => self.weighted_over(it, &needed, span),
             Source::Weighted(Operator::Recent(it)) => self.weighted_recent(it, &needed, span),
             Source::Union { inputs, .. } => self.weighted_union(inputs, &needed),
@@ -92,7 +124,7 @@ impl Lowering<'_> {
     }
 
     /// Like [`Self::arrange_with`], for any route, and for rows that are combined. Without slots, the rows
-    /// are always shuffled.
+    /// are in the right task only if there is no other.
     fn arrange_by(
         &mut self,
         table: Table,
@@ -100,29 +132,45 @@ impl Lowering<'_> {
         name: &str,
         (write, partials): (&WriteRow, Option<&Partials>),
     ) -> Weighted {
+        let width = self.tree.uses.choices.width;
+        let partitions = width.map(|it| if slots.is_some_and(<[Slot]>::is_empty) { 1 } else { it });
         let parts = table.parts.into_iter().map(|part| {
-            let is_placed = slots.is_some() && part.placed.as_deref() == slots;
+            let is_placed = width == Some(1) && part.is_shuffled
+                || slots.is_some() && part.placed.as_deref() == slots;
             let mut rows = self.weighted_step(part, write.clone());
             if let Some(partials) = partials {
                 rows = rows.combine(partials.clone());
             }
-            if is_placed { rows.placed_by(route) } else { self.shuffle(rows, name, route) }
+            if is_placed {
+                rows.placed_by(route)
+            } else {
+                self.shuffle(rows, name, route, partitions)
+            }
         });
         parts.reduce(Weighted::merge).expect("a union has a branch")
     }
 
     /// A shuffle whose name starts with `name`.
-    fn shuffle(&mut self, rows: Weighted, name: &str, route: Route) -> Weighted {
+    fn shuffle(
+        &mut self,
+        rows: Weighted,
+        name: &str,
+        route: Route,
+        partitions: Option<i32>,
+    ) -> Weighted {
         let store = self.own_store(&format!("{name}.in"), WEIGHTED_SHUFFLE.to_owned());
         self.keep(&store, &[]);
-        rows.shuffle(&store.name, route)
+        partitions.into_iter().fold(rows.shuffle(&store.name, route), Weighted::partitions)
     }
 
-    fn weighted_step(
-        &mut self,
-        Part { rows, columns, ops, .. }: Part,
-        write: WriteRow,
-    ) -> Weighted {
+    fn weighted_step(&mut self, Part { input, ops, .. }: Part, write: WriteRow) -> Weighted {
+        let (rows, columns) = match input {
+            Input::Rows(rows, columns) => (rows, columns),
+            Input::Records(mut branch) => {
+                branch.reader.ops.extend(ops);
+                return self.step(*branch, of_records(write)).inserted();
+            }
+        };
         let reader = Reader { layout: Layout::Nothing, ops, slot_count: self.tree.columns.len() };
         let reader = Arc::new(reader.with_common_steps());
         rows.map(&self.letter_header(&columns), move |_, row, out| {
@@ -135,6 +183,16 @@ impl Lowering<'_> {
             });
             done.map_err(|failure| failure.to_string())
         })
+    }
+
+    /// Notes that a store keeps the rows of a node.
+    fn note_growth(&mut self, store: &str, input: &Node) {
+        if let Some(topic) = input.kept_stream(&self.tree.columns) {
+            let stores = self.growing.entry(topic.to_owned()).or_default();
+            if stores.iter().all(|known| known != store) {
+                stores.push(store.to_owned());
+            }
+        }
     }
 
     /// What must precede a row with these columns, so that its dead letter is JSON.
@@ -171,6 +229,17 @@ impl Lowering<'_> {
         }
         Weighted::operate(inputs, &store.name, &version, operator)
     }
+}
+
+/// Writes the rows of a record that has no weight yet.
+fn of_records(write: WriteRow) -> Write {
+    Arc::new(move |Row { slots, arena, .. }, out| {
+        slots.map_or(Ok(()), |slots| write(slots, arena, &mut *out))?;
+        if out.added_bytes() > ROW_BYTES_MAX {
+            return Err(Failure::new("the rows that are made from it exceed 8 MiB"));
+        }
+        Ok(())
+    })
 }
 
 /// Appends the values of some slots.

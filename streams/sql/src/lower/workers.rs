@@ -128,7 +128,7 @@ impl Lowering<'_> {
         let topic = self.own_store(&format!("{}.answers", of.name), "repartition".to_owned());
         self.keep(&topic, &[]);
         Branch {
-            records: branch.records.repartition(&topic.name),
+            records: self.repartition(branch.records, &topic.name),
             is_after_worker: false,
             ..branch
         }

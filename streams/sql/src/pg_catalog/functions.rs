@@ -24,7 +24,7 @@ const FUNCTIONS: &[(&str, usize, ColumnType, Body)] = &[
     }),
     ("format_type", 2, Text, |args| {
         of_oid(args[0], |oid| {
-            let ty = ColumnType::scalars().find(|ty| i64::from(ty.oid()) == oid);
+            let ty = u32::try_from(oid).ok().and_then(ColumnType::from_oid);
             Value::Text(ty.map_or("???", ColumnType::name))
         })
     }),

@@ -1,7 +1,9 @@
 //! The conditions of `WHERE`, `HAVING` and `ON`: how they are split, and applied to rows.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use super::inference::{Basis, cast};
 use super::options::duration;
 use super::scope::{Names, conjuncts};
 use super::tree::weighted::{Recent, Weighted};
@@ -10,7 +12,7 @@ use super::workers::Before;
 use super::{Binder, Rows};
 use crate::ast::{BinaryOperator, Expr, ExprKind, Select};
 use crate::error::{Span, SqlError};
-use crate::expr::{Comparison, Program};
+use crate::expr::{Comparison, Program, children, misplaced_now};
 
 /// One of the conditions that `AND` connects.
 pub(super) struct Condition {
@@ -27,11 +29,23 @@ impl Names<'_, '_> {
         let span = expr.span;
         if let Some((until, includes_equal)) = expiry(expr).filter(|_| self.binder.now.is_none()) {
             self.binder.check_dialect("a comparison with now()", span)?;
-            let program = self.program(&until?)?.0;
+            let mut until = until?;
+            let mut program = self.program(&until)?.0;
+            self.typing_of(expr)?;
+            if let Some(ty) = Binder::instant_for(&self.certain_shape(&until), span)? {
+                until = cast(until, ty);
+                program = self.program(&until)?.0;
+            }
             let text = self.describe(expr);
             return Ok(Condition { program, text, span, expiry: Some(includes_equal) });
         }
         let (mut program, text) = self.program(expr)?;
+        if self.binder.rules.has_typed_values
+            && let Cow::Owned(cast) = self.infer(Basis::Certain).as_condition(expr)?
+        {
+            return self.condition(&cast);
+        }
+        let expr = &*self.with_casts(expr)?;
         let parts = match &expr.kind {
             ExprKind::Binary(
                 left,
@@ -183,6 +197,9 @@ fn expiry(condition: &Expr) -> Option<(Result<Expr, SqlError>, bool)> {
     };
     let is_now = |expr: &Expr| matches!(&expr.kind, ExprKind::Call(it) if it.name.text == "now" && it.args.is_empty());
     let until = match &limit.kind {
+        ExprKind::Binary(now, Add | Subtract, length) if is_now(now) && has_column(length) => {
+            Err(misplaced_now(now.span))
+        }
         ExprKind::Binary(now, sign @ (Add | Subtract), length) if is_now(now) => {
             let inverse = if *sign == Add { Subtract } else { Add };
             let kind = ExprKind::Binary(time.clone(), inverse, length.clone());
@@ -193,4 +210,8 @@ fn expiry(condition: &Expr) -> Option<(Result<Expr, SqlError>, bool)> {
         _ => return None,
     };
     Some((until, matches!(operator, GreaterOrEqual | LessOrEqual)))
+}
+
+fn has_column(expr: &Expr) -> bool {
+    matches!(expr.kind, ExprKind::Path(_)) || children(expr).into_iter().any(has_column)
 }

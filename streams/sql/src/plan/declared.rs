@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use vltava_schemas::{MessageId, SchemaType, Type};
 
+use super::from::quoted;
 use super::scope::Names;
 use super::tree::{Member, Op, Output, Reading, Slot, ValueOf};
 use super::types::field_of;
 use super::{Binder, Relation, Rows, hash};
 use crate::ast::{CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::debezium::{Logical, Logicals};
-use crate::declaration::{Declaration, cast_to};
+use crate::declaration::{ANY, Declaration};
 use crate::error::{Span, SqlError};
+use crate::pg_catalog::names::defined_name;
 
 impl Binder<'_> {
     fn find_declaration(&self, name: &str, span: Span) -> Result<Option<Declaration>, SqlError> {
@@ -19,21 +21,38 @@ impl Binder<'_> {
         self.catalog.declaration(name).map_err(|reason| SqlError::new(span, reason, help))
     }
 
-    /// The declaration for a name in `FROM`. A marked topic gets one if it is read by its plain name, so that
-    /// a stored statement does not depend on the mark.
+    /// The declaration for a name in `FROM`. A marked or compacted topic gets one if it is read by its plain
+    /// name, so that a stored statement does not depend on its settings. The statement stores it under the
+    /// name as it is written, so a later topic with that spelling changes nothing either.
     pub(super) fn declaration(
         &mut self,
         name: &str,
         reading: Reading,
-        span: Span,
+        written: &TableName,
     ) -> Result<Option<Declaration>, SqlError> {
+        let span = written.span;
         if !self.rules.reads_declarations {
             return Ok(None);
         }
-        let is_marked = reading == Reading::Records
-            && !self.catalog.origin().is_stored
-            && self.catalog.topic(name).is_some_and(|it| it.is_table);
-        let mut found = self.find_declaration(name, span)?;
+        let is_new = !self.catalog.origin().is_stored;
+        let defined = is_new.then(|| defined_name(name, written, self.catalog)).flatten();
+        let defined = defined.as_deref().unwrap_or(name);
+        let mut found = self.find_declaration(defined, span)?;
+        let is_plain = reading == Reading::Records && is_new && found.is_none();
+        let mut is_marked = is_plain && self.catalog.topic(name).is_some_and(|it| it.is_table);
+        let is_compacted = is_plain && !is_marked && self.catalog.is_compacted(name);
+        if is_compacted && self.rules.reads_compacted_as_table {
+            self.note_change(span, || {
+                format!("`{name}` means the rows of the compacted topic, and not its records")
+            });
+            is_marked = true;
+        } else if is_compacted {
+            self.uses.warnings.insert(format!(
+                "{name} is compacted, but is read as a stream, with each version of a row that compaction has \
+                 not removed yet; write TABLE({0}) for its rows, or CHANGES({0}) for its changes",
+                quoted(name)
+            ));
+        }
         if let Some(table) = &mut found {
             // Reading ignores `NOT NULL`, so changing it must not require a rebuild.
             table.not_null.clear();
@@ -61,7 +80,7 @@ impl Binder<'_> {
     /// A warning, unless the columns of the target's primary key are those of the result's key.
     pub(super) fn other_key(&self, create: &CreatePipeline, output: &Output) -> Option<String> {
         let Target::Topic(TableName { text, .. }) = &create.target else { return None };
-        let names = self.catalog.declaration(text).ok()??.primary_key;
+        let names = self.catalog.declaration(text).ok()?.filter(|it| !it.is_derived())?.primary_key;
         let is_named = |slot: Slot, name: &String| {
             output.fields.iter().any(|(own, field)| match own {
                 Some(own) => own == name && *field == slot,
@@ -107,13 +126,22 @@ impl Binder<'_> {
         }
         let path = |name: &str| [Name { text: name.to_owned(), span }];
         let mut names = Names::new(self, std::slice::from_ref(relation), rows.time);
+        names.reads_declaration = true;
         let mut items = Vec::new();
         for (name, ty) in &table.columns {
             // With the alias, the name cannot mean a column of an outer query.
             let kind = ExprKind::Path([path(&table.topic), path(name)].concat());
-            let value = Box::new(Expr { kind, span });
-            let kind = ExprKind::Cast { value, to: cast_to(ty), is_try: false };
-            items.push((Some(name.clone()), names.slot(&Expr { kind, span }, &mut rows.node.ops)?));
+            let field = Expr { kind, span };
+            let column = match ty.name.text.as_str() {
+                ANY => field,
+                // A statement writes JSON as it is, so a string must not be parsed again.
+                "jsonb" if table.is_derived() => Expr::call("to_jsonb", span, vec![field]),
+                _ => {
+                    let to = table.cast_to(ty);
+                    Expr { kind: ExprKind::Cast { value: field.into(), to, is_try: false }, span }
+                }
+            };
+            items.push((Some(name.clone()), names.slot(&column, &mut rows.node.ops)?));
         }
         if table.has_all_columns() {
             relation.items.clear();
@@ -123,7 +151,10 @@ impl Binder<'_> {
             self.type_within(record, &path(&name))?;
             let cast = relation.items.iter().find(|(own, _)| own.as_ref() == Some(&name));
             let slot = cast.map_or_else(|| self.member(record, &Member::Field(name)), |it| it.1);
-            self.columns[relation.key].primary_key.push(slot);
+            self.columns[relation.key].primary_key.get_or_insert_default().push(slot);
+        }
+        if table.has_one_row() {
+            self.columns[relation.key].primary_key.get_or_insert_default();
         }
         self.check_size(span, 0)
     }
@@ -230,6 +261,8 @@ impl Names<'_, '_> {
     pub(super) fn is_declared(&self, expr: &Expr) -> bool {
         let ExprKind::Path(path) = &expr.kind else { return false };
         let [name] = &path[..] else { return false };
+        let known = self.relations.iter().flat_map(|it| &it.items).filter_map(|it| it.0.as_deref());
+        let name = self.binder.spelled(name, known);
         let mut declared = self.binder.uses.tables.values().flat_map(|it| &it.columns);
         let mut items = self.relations.iter().flat_map(|it| &it.items);
         declared.any(|(own, _)| *own == name.text)
@@ -251,7 +284,7 @@ impl Names<'_, '_> {
         let element = self.binder.column(&format!("({text})"));
         self.binder.columns[element].flows = Some(self.flows(object, &|_| 0));
         self.binder.columns[element].ty = self.type_of(object, &|_| 0);
-        self.note_shape(element, object, &|_| 0);
+        self.note_shape(element, object);
         ops.push(Op::Unnest { element, array, keeps_empty: false, number: None });
         Ok(element)
     }

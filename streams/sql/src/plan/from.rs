@@ -4,45 +4,15 @@ use std::sync::Arc;
 
 use vltava_schemas::{Step, Type};
 
+use super::from_functions::FUNCTIONS;
 use super::options::{boolean, dotted, length};
 use super::scope::Names;
 use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window};
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind, TableName};
 use crate::error::{Span, SqlError, SqlState, closest};
-use crate::pg_catalog::names::{catalog_relation, check_in_pipeline, without_schema};
+use crate::pg_catalog::names::{catalog_relation, name_in_pipeline, without_schema};
 use crate::pg_catalog::{self, is_catalog_topic};
-
-/// Each function, with its use.
-const FUNCTIONS: [(&str, &str); 15] = [
-    (
-        "table",
-        "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'] [, message => 'name'])",
-    ),
-    ("changes", "CHANGES(topic [, message => 'name'])"),
-    ("message", "MESSAGE(topic, 'name')"),
-    ("timed", "TIMED(topic, time)"),
-    (
-        "tumble",
-        "TUMBLE(topic, time, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
-    ),
-    (
-        "hop",
-        "HOP(topic, time, slide, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
-    ),
-    ("session", "SESSION(topic, time, gap)"),
-    ("unnest", "FROM orders o, UNNEST(o.items) AS item"),
-    ("seal", "SEAL(topic, 'secret', field, …)"),
-    ("unseal", "UNSEAL(topic, 'secret', field, …)"),
-    ("silence", "SILENCE(topic, key, INTERVAL '5 minutes')"),
-    (
-        "rate_limit",
-        "RATE_LIMIT(topic, rows per second [, burst => 10] [, excess => 'topic' | wait => 1000])",
-    ),
-    ("clusters", "CLUSTERS(topic, feature, …, k => 5)"),
-    ("association_rules", "ASSOCIATION_RULES(topic, time, size, items [, item => 'sku'])"),
-    ("worker", "WORKER(name, topic, key)"),
-];
 
 /// One or more joined items of `FROM`.
 pub(super) struct Joined {
@@ -111,6 +81,7 @@ impl<'a> Binder<'a> {
                 self.with_streams(|binder| binder.function(name, args.collect()))?
             }
             RelationKind::Pattern(clause) => {
+                self.require_streams("MATCH_RECOGNIZE", relation.span)?;
                 self.with_streams(|binder| binder.pattern(clause, relation.span))?
             }
         };
@@ -149,7 +120,7 @@ impl<'a> Binder<'a> {
         Ok(joined)
     }
 
-    fn subquery(&mut self, query: &'a ast::Query) -> Result<Joined, SqlError> {
+    pub(super) fn subquery(&mut self, query: &'a ast::Query) -> Result<Joined, SqlError> {
         let mut selected = self.query(query, false)?;
         if matches!(*selected.rows.node.source, Source::Nothing) {
             return Err(needs_from(selected.rows.node.span));
@@ -160,10 +131,12 @@ impl<'a> Binder<'a> {
         Ok(Joined { rows: selected.rows, relations: vec![selected.relation], window: None })
     }
 
-    /// A query of `WITH`, or a topic.
+    /// A query of `WITH`, a plain view, or a topic.
     fn named(&mut self, name: &TableName) -> Result<Joined, SqlError> {
-        let Some(at) = self.with.iter().rposition(|(own, _)| own.text == name.text) else {
-            return self.scan(name, Reading::Records, None);
+        let known = self.with.iter().map(|(own, _)| own.text.as_str());
+        let text = self.spelled(&Name { text: name.text.clone(), span: name.span }, known).text;
+        let Some(at) = self.with.iter().rposition(|(own, _)| own.text == text) else {
+            return self.view_or_scan(name, Reading::Records, None);
         };
         // It sees only the queries before it.
         let later = self.with.split_off(at);
@@ -172,31 +145,41 @@ impl<'a> Binder<'a> {
         let mut joined = self.subquery(query)?;
         self.enclosing.extend(inner);
         self.with.extend(later);
-        joined.relations[0].alias = Some(name.text.clone());
+        joined.relations[0].alias = Some(text);
         Ok(joined)
     }
 
     /// A topic, a declared table, or a relation of PostgreSQL's catalog.
-    fn scan(
+    pub(super) fn scan(
         &mut self,
         written: &TableName,
         reading: Reading,
         selected: Option<&Expr>,
     ) -> Result<Joined, SqlError> {
         let span = written.span;
-        let (name, table) = if self.now.is_none() {
-            check_in_pipeline(written, self.catalog)?;
-            (written.text.clone(), self.declaration(&written.text, reading, span)?)
+        let (name, table) = if let Some(topic) = self.input_of_view(written) {
+            let exact = TableName::from(Name { text: topic.clone(), span });
+            let table = self.declaration(&topic, reading, &exact)?;
+            (topic, table)
+        } else if self.now.is_none() {
+            let name = name_in_pipeline(written, self.catalog)?;
+            if name != written.text {
+                self.note_change(span, || {
+                    format!("`{}` means {name}, and not a topic with this prefix", written.text)
+                });
+            }
+            let table = self.declaration(&name, reading, written)?;
+            (name, table)
         } else if let Some(found) = catalog_relation(written, self.catalog)? {
             let name = written.text.rsplit('.').next().unwrap_or(&written.text);
             self.qualified.insert(format!("pg_catalog.{name}"));
             (name.to_owned(), Some(found.declaration()))
         } else {
             let name = without_schema(written, self.catalog)?.text;
-            let table = self.declaration(&name, reading, span)?;
+            let table = self.declaration(&name, reading, written)?;
             (name, table)
         };
-        if name != written.text {
+        if name != written.text && written.split_schema().is_some() {
             self.qualified.insert(written.text.clone());
         }
         let Some(table) = table else {
@@ -235,7 +218,7 @@ impl<'a> Binder<'a> {
             if is_catalog { Some(pg_catalog::Relation::TOPIC) } else { self.catalog.topic(topic) };
         let Some(info) = info else {
             self.catalog.report_missing(topic);
-            let names = self.catalog.topic_names();
+            let names = [self.catalog.topic_names(), self.catalog.view_names()].concat();
             // A name in a pipeline cannot have a schema.
             let own = topic.strip_prefix("public.").filter(|own| names.iter().any(|it| it == own));
             let help = match own.or_else(|| closest(topic, names.iter().map(String::as_str))) {
@@ -314,9 +297,13 @@ impl<'a> Binder<'a> {
                 .with_state(SqlState::FeatureNotSupported));
         };
         let args = Arguments { function, usage, all };
+        if !matches!(name.as_str(), "table" | "message" | "tumble" | "hop" | "unnest") {
+            self.require_streams(&name.to_uppercase(), span)?;
+        }
         match name.as_str() {
             "table" => {
                 let [topic] = args.positional(&["read_first", "keep", "message"])?;
+                args.named("keep").map_or(Ok(()), |it| self.require_streams("keep", it.span))?;
                 let keep = args.named("keep").map(length).transpose()?;
                 let mut joined =
                     self.topic_of(topic, Reading::Table { keep }, args.named("message"))?;
@@ -359,7 +346,7 @@ impl<'a> Binder<'a> {
     ) -> Result<Joined, SqlError> {
         match &expr.kind {
             ExprKind::Path(path) if self.with.iter().all(|(own, _)| own.text != dotted(path)) => {
-                self.scan(&TableName::of_path(path, expr.span), reading, message)
+                self.view_or_scan(&TableName::of_path(path, expr.span), reading, message)
             }
             _ => {
                 let help = "use a subquery by itself: with GROUP BY, it is a table";
@@ -390,6 +377,7 @@ impl<'a> Binder<'a> {
     pub(super) fn timed(&mut self, mut joined: Joined, expr: &Expr) -> Result<Joined, SqlError> {
         let rows = &mut joined.rows;
         let time = Names::new(self, &joined.relations, rows.time).slot(expr, &mut rows.node.ops)?;
+        let time = self.as_instant((time, expr.span), &mut rows.node.ops)?;
         Names::new(self, &joined.relations, rows.time).note_event_time(expr);
         let rows = joined.rows;
         if time == rows.time {
@@ -440,7 +428,7 @@ impl<'a> Binder<'a> {
         let (array, text) = left.names(self).program(value)?;
         let element = self.column(&format!("unnest({text})"));
         self.columns[element].time_kind = left.names(self).item_time_kind(value);
-        left.names(self).note_element_shape(element, value);
+        let time_type = left.names(self).note_element_shape(element, value);
         self.columns[element].flows =
             Some(left.names(self).flows(value, &|_| 0).member(&Step::Item));
         if let Some(Type::Array(item)) = left.names(self).type_of(value, &|_| 0).as_deref() {
@@ -453,6 +441,10 @@ impl<'a> Binder<'a> {
         });
         left.rows.rank = None;
         left.rows.node.ops.push(Op::Unnest { element, array, keeps_empty, number });
+        let element = match time_type {
+            Some(ty) => self.cast_column((element, span), ty, &mut left.rows.node.ops)?,
+            None => element,
+        };
         if let Some(name) = join.relation.columns.get(1) {
             return Err(SqlError::new(name.span, "UNNEST has one column", "remove this name"));
         }
@@ -545,7 +537,7 @@ pub(super) fn needs_from(span: Span) -> SqlError {
 }
 
 /// The name of a topic as it must be written.
-fn quoted(topic: &str) -> String {
+pub(crate) fn quoted(topic: &str) -> String {
     let is_plain = topic.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
     if is_plain { topic.to_owned() } else { format!("\"{topic}\"") }
 }

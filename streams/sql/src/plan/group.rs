@@ -101,13 +101,14 @@ impl Names<'_, '_> {
         }
         let aliases = std::mem::take(&mut self.aliases);
         let (function, program) = function.bind(call, self)?;
+        self.typing_of(expr)?;
         let text = self.describe(expr);
         self.aliases = aliases;
         // The input has a slot of its own, so that a stored row says which aggregate each value is for.
         let (input, result) = (self.binder.column(&text), self.binder.column(&text));
         self.binder.columns[input].exact_text = self.describe_exactly(expr);
         self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
-        self.note_shape(result, expr, &|_| 0);
+        self.note_shape(result, expr);
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         group.before.push(Op::Let(input, program));
         let is_distinct = call.is_distinct && !function.is_extreme();

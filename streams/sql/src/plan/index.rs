@@ -104,11 +104,13 @@ impl Binder<'_> {
 
 /// The names of the columns that make up the key of a table, if they are all written.
 pub(crate) fn key_columns(output: &Output, columns: &[Column]) -> Option<Vec<String>> {
+    let is_named = |name| output.fields.iter().any(|(own, _)| own.as_ref() == Some(name));
     let names = output.table.as_ref()?.slots.iter().map(|slot| {
         output.fields.iter().find_map(|(name, field)| match name {
             Some(name) => (field == slot).then(|| name.clone()),
             None => match &columns[*field].members.iter().find(|it| it.1 == *slot)?.0 {
-                Member::Field(name) => Some(name.clone()),
+                // A named column replaces the field of a `*`.
+                Member::Field(name) if !is_named(name) => Some(name.clone()),
                 _ => None,
             },
         })

@@ -8,6 +8,7 @@
 
 mod first_dialect;
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -80,8 +81,21 @@ impl Binder<'_> {
         let [left, right] = sides.map(|side| Joined { rows: self.upserts(side.rows), ..side });
         let span = join.relation.span;
         let is = |kind| [kind, JoinKind::Full].contains(&join.kind);
+        let relations = [&left.relations[..], &right.relations[..]].concat();
+        let mut conditions = Vec::new();
+        for condition in on.into_iter().flat_map(conjuncts) {
+            // Only the operands of an equality are computed apart.
+            let is_equality =
+                matches!(condition.kind, ExprKind::Binary(_, BinaryOperator::Equal, _));
+            let mut names = Names::new(self, &relations, left.rows.time);
+            conditions.push(if is_equality {
+                names.with_casts(condition)?
+            } else {
+                Cow::Borrowed(condition)
+            });
+        }
         let mut joining = Joining {
-            relations: [&left.relations[..], &right.relations[..]].concat(),
+            relations,
             time: left.rows.time,
             sides: [left, right],
             keeps: [is(JoinKind::Left), is(JoinKind::Right)],
@@ -90,7 +104,7 @@ impl Binder<'_> {
             others: Vec::new(),
             span,
         };
-        for condition in on.into_iter().flat_map(conjuncts) {
+        for condition in &conditions {
             joining.add(self, condition)?;
         }
         match joining.sides.each_ref().map(|side| side.rows.table.is_some()) {
@@ -125,7 +139,8 @@ impl Binder<'_> {
     ) -> Result<Rows, SqlError> {
         if let Some(read) = self.reads[reads.clone()].iter().find(|read| !read.is_table) {
             let message = "the subquery of a stream can read only tables";
-            let help = "read TABLE(topic), or join the two streams within an interval";
+            let help =
+                format!("join the two streams within an interval; {}", self.instead_of_streams());
             return Err(
                 SqlError::new(read.span, message, help).with_state(SqlState::FeatureNotSupported)
             );
@@ -511,8 +526,8 @@ impl<'e> Joining<'e> {
         let Some(distance) = { combined }.find(is_bounded) else {
             let message =
                 "a join of two streams needs a limit in time, or it would keep all records";
-            let help = "add AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes', or join \
-                        with TABLE(…)";
+            let limit = "add AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes'";
+            let help = format!("{limit}; {}", binder.instead_of_streams());
             return Err(SqlError::new(self.span, message, help));
         };
         // In milliseconds, the operator's interval always includes two equal times.

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use vltava_protocol::ids::TopicName;
 use vltava_schemas::SchemaType;
-use vltava_streams::{Limits, Start, Timestamp};
+use vltava_streams::{Limits, OnError, Start, Timestamp};
 
 use crate::ast::{Expr, ExprKind, Name, TypeName};
 use crate::error::{Span, SqlError, closest};
 use crate::expr::constant;
 use crate::value::{Interval, Value};
 
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 17] = [
     "ahead",
     "cpu_limit",
     "emit",
@@ -23,6 +23,8 @@ const NAMES: [&str; 15] = [
     "late",
     "matches_limit",
     "message",
+    "on_error",
+    "partitions",
     "repartition",
     "start",
     "state_limit",
@@ -33,6 +35,8 @@ const NAMES: [&str; 15] = [
 pub(crate) const FOREVER: Duration = Duration::from_hours(24 * 366 * 20_000);
 /// The longest window, grace period or other interval.
 const DURATION_MAX: Duration = Duration::from_hours(24 * 366 * 100);
+/// The greatest value of the option `partitions`.
+const PARTITIONS_MAX: i32 = 1000;
 /// Topics reject timestamps that are further in the future, by default.
 const AHEAD: Duration = Duration::from_hours(1);
 
@@ -49,8 +53,12 @@ pub(crate) struct Options {
     pub(crate) within: Option<Duration>,
     /// The option `emit`, and where it is written.
     pub(super) emit: Option<(Emit, Span)>,
+    /// The option `on_error` of a materialized view, and where it is written.
+    pub(crate) on_error: Option<(OnError, Span)>,
     /// Never rely on how producers have partitioned a topic.
     pub(crate) repartition: bool,
+    /// The option `partitions`, and where it is written.
+    pub(crate) partitions: Option<(i32, Span)>,
     pub(crate) matches_limit: Option<usize>,
     pub(crate) limits: Limits,
     /// `None` for the schema that the target has, or else JSON.
@@ -120,7 +128,9 @@ impl Options {
             keep: None,
             within: None,
             emit: None,
+            on_error: None,
             repartition: false,
+            partitions: None,
             matches_limit: None,
             limits: Limits::default(),
             format: None,
@@ -131,6 +141,7 @@ impl Options {
     fn set(&mut self, name: &Name, value: &Expr) -> Result<(), SqlError> {
         match name.text.to_ascii_lowercase().as_str() {
             "emit" => self.emit = Some((emit(value)?, name.span)),
+            "on_error" => self.on_error = Some((on_error(value)?, name.span)),
             "errors" => self.errors = topic(value)?,
             "format" => self.format = Some(format(value)?),
             "message" => self.message = Some(Name { text: text(value)?, span: value.span }),
@@ -142,6 +153,7 @@ impl Options {
             "within" => self.within = Some(length(value)?),
             "start" => self.start = start(value)?,
             "repartition" => self.repartition = boolean(value)?,
+            "partitions" => self.partitions = Some((partitions(value)?, name.span)),
             "matches_limit" => self.matches_limit = Some(count(value)?),
             "state_limit" => self.limits.task_state_bytes = Some(size(value)?),
             "cpu_limit" => self.limits.cpu_share = Some(share(value)?),
@@ -154,6 +166,14 @@ impl Options {
             }
         }
         Ok(())
+    }
+}
+
+fn on_error(expr: &Expr) -> Result<OnError, SqlError> {
+    match text(expr)?.to_ascii_lowercase().as_str() {
+        "fail" => Ok(OnError::Fail),
+        "skip" => Ok(OnError::Skip),
+        _ => Err(SqlError::new(expr.span, "on_error has no such value", "write 'fail' or 'skip'")),
     }
 }
 
@@ -288,6 +308,13 @@ fn start(expr: &Expr) -> Result<Start, SqlError> {
             SqlError::new(expr.span, "this is not a valid start position", help)
         }),
     }
+}
+
+fn partitions(expr: &Expr) -> Result<i32, SqlError> {
+    i32::try_from(count(expr)?).ok().filter(|it| *it <= PARTITIONS_MAX).ok_or_else(|| {
+        let help = format!("write 1 to {PARTITIONS_MAX}");
+        SqlError::new(expr.span, "a statement cannot have that many partitions", help)
+    })
 }
 
 fn size(expr: &Expr) -> Result<usize, SqlError> {

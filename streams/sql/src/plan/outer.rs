@@ -47,8 +47,10 @@ impl Names<'_, '_> {
         while let Some(expr) = next.pop() {
             next.extend(children(expr));
             if let ExprKind::Path(path) = &expr.kind {
-                let path = &path[usize::from(self.starts_with_schema(path))..];
-                are_outer.push(self.resolve_outside(path)?.is_some());
+                let path = &path[self.schema_names(path)..];
+                let respelled = self.respelled(path);
+                are_outer
+                    .push(self.resolve_outside(respelled.as_deref().unwrap_or(path))?.is_some());
             }
         }
         if are_outer.is_empty() || are_outer.contains(&false) {

@@ -10,7 +10,7 @@ use super::tree::weighted::Weighted;
 use super::tree::{Key, KeyForm, KeyTypes, Keyed, Node, Op, Output, Slot, Source, Store, Tree};
 use super::{Binder, Bound, Input, Rows};
 use crate::ast::{CreatePipeline, Target};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 
 impl Binder<'_> {
     /// `create` is `None` for a query, whose columns are all fields of its rows.
@@ -33,9 +33,13 @@ impl Binder<'_> {
         if self.rules.has_weights && rows.table.is_some() {
             (rows, key) = self.keyed_result(rows, relation.key, named);
         }
+        let time = relation.items.iter().zip(&spans).find(|it| it.0.0.as_deref() == Some("_time"));
+        let time = time.filter(|_| create.is_some()).map(|(item, span)| (item.1, *span));
+        let time = time.map(|it| self.as_instant(it, &mut rows.node.ops)).transpose()?;
         let is_copy = self.make_copy(&mut rows);
         let mut output = Output {
             fields: Vec::new(),
+            untyped: Vec::new(),
             table: rows.table,
             origin: rows.origin,
             key,
@@ -64,7 +68,7 @@ impl Binder<'_> {
         for ((name, slot), span) in relation.items.into_iter().zip(spans) {
             match name.as_deref().filter(|_| create.is_some()) {
                 Some("_key") => set_key(&mut output, slot, span)?,
-                Some("_time") => output.time = Some(slot),
+                Some("_time") => output.time = time,
                 Some("_headers") => output.headers = Some(slot),
                 Some("_topic") => self.set_topic(&mut output, slot, span)?,
                 Some(name @ ("_partition" | "_offset" | "_value")) => {
@@ -81,15 +85,20 @@ impl Binder<'_> {
                 }
             }
         }
+        self.uses.column_types = output.fields.iter().map(|it| self.certain_type(it.1)).collect();
         if let Some(create) = create {
             self.bind_target(create, &mut output, &mut rows.node, &field_spans)?;
+            self.choose(&rows.node)?;
+            self.uses.result = self.declare_result(create, &mut output, &field_spans)?;
         }
         self.check_lookups()?;
         self.check_keys()?;
         // Such a query may have to be repeated, which must not repeat a call or a row.
         let sends_early = output.table.is_none() && rows.node.bypasses_windows();
         let combines_groups = self.ends && self.uses.calls.is_empty() && !sends_early;
-        let Self { columns, options, is_timed, reads, uses, fields, rules, .. } = self;
+        let Self {
+            columns, options, is_timed, has_only_tables, reads, uses, fields, rules, ..
+        } = self;
         let tree = Tree {
             root: rows.node,
             output,
@@ -98,6 +107,7 @@ impl Binder<'_> {
             uses,
             fields,
             is_timed,
+            has_only_tables,
             combines_groups,
             rules,
             shared: Vec::new(),
@@ -114,8 +124,14 @@ impl Binder<'_> {
         spans: &[Span],
     ) -> Result<(), SqlError> {
         self.check_target(create, output)?;
-        self.check_indexed_target(&create.target, output)?;
-        self.uses.other_key = self.other_key(create, output);
+        // A materialized view sets the index and the declaration of its topic itself.
+        let mut other_key = None;
+        if create.view.is_none() {
+            self.check_indexed_target(&create.target, output)?;
+            other_key = self.other_key(create, output);
+        }
+        let warnings = [other_key, self.grouped_lookup(node)];
+        self.uses.warnings.extend(warnings.into_iter().flatten());
         let root = match &*node.source {
             Source::Weighted(Weighted::Source(source)) if output.is_copy => &source.input,
             _ => &*node,
@@ -249,6 +265,11 @@ impl Binder<'_> {
         let others = || std::iter::once(errors).chain(late).chain(&self.uses.topics);
         for written in others().chain(target.map(|target| &target.text)) {
             if let Some(read) = self.reads.iter().find(|read| read.topic == *written) {
+                if self.has_only_tables {
+                    let message = format!("the view would read {written}, which is its own name");
+                    return Err(SqlError::new(read.span, message, "choose another name")
+                        .with_state(SqlState::DuplicateTable));
+                }
                 let message =
                     format!("the pipeline would read {written} and write to it, without end");
                 return Err(SqlError::new(read.span, message, "write to another topic"));

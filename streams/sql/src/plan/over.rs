@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use vltava_schemas::Type;
 
+use super::inference::no_common_type;
 use super::scope::Names;
 use super::tree::special::{Special, StreamOver};
 use super::tree::weighted::{Edge, Frame, OverCall, OverFunction, TableOver, Weighted};
@@ -99,6 +100,7 @@ impl Names<'_, '_> {
         }
         for key in &over.order_by {
             let slot = self.slot(&key.expr, before)?;
+            self.binder.check_order(slot, key.expr.span)?;
             order.push(SortKey {
                 slot,
                 is_descending: key.is_descending,
@@ -109,7 +111,8 @@ impl Names<'_, '_> {
         let (function, frame, inputs) = self.window_function((call, over), &text, before)?;
         let result = self.binder.column(&text);
         self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
-        self.note_shape(result, expr, &|_| 0);
+        self.typing_of(expr)?;
+        self.note_shape(result, expr);
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         let call = OverCall { function, frame, inputs, result };
         // A `RANGE` converts the sort key, which can change the order.
@@ -166,6 +169,12 @@ impl Names<'_, '_> {
             }
         };
         let inputs = call.args.iter().step_by(2).map(|it| self.slot(it, before));
+        let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
+        let span = call.name.span;
+        let ty = self.binder.common_column_type(&inputs);
+        let ty =
+            ty.map_err(|types| no_common_type(span, name, types))?.filter(|_| inputs.len() > 1);
+        let inputs = inputs.into_iter().map(|it| self.binder.in_type((it, span), ty, before));
         Ok((function, frame, inputs.collect::<Result<_, _>>()?))
     }
 }

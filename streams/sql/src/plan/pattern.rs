@@ -14,7 +14,9 @@ use super::tree::{Op, Slot};
 use super::{Binder, Relation, Rows};
 use crate::ast::{AfterMatch, Call, Expr, ExprKind, MatchRecognize, Name, Pattern};
 use crate::error::{Span, SqlError, closest};
-use crate::expr::{Aggregate, Binding, Program, Scope, canonical, column_name, compile, constant};
+use crate::expr::{
+    Aggregate, Binding, Program, Scope, Typing, canonical, column_name, compile, constant,
+};
 use crate::value::Value;
 
 /// The most variables that are written in a pattern, with each order of a `PERMUTE`.
@@ -40,8 +42,10 @@ impl<'a> Binder<'a> {
                 add_column(&mut items, name, slot, expr.span)?;
             }
         }
+        let known: Vec<_> = variables.keys().cloned().collect();
         let formula = |binder: &mut Self, expr: &Expr, own: Option<&str>| {
-            let names = Names::new(binder, &relations, rows.time);
+            let names =
+                Names { variables: known.clone(), ..Names::new(binder, &relations, rows.time) };
             let mut scope = Match { names, variables: &variables, own, navigations: Vec::new() };
             let program = compile(expr, &mut scope)?;
             scope.names.binder.check_size(expr.span, 0)?;
@@ -66,11 +70,14 @@ impl<'a> Binder<'a> {
             let skip = |path: &[Name]| {
                 usize::from(path.len() > 1 && variables.contains_key(&path[0].text))
             };
-            self.columns[slot].ty = Names::new(self, &relations, rows.time).type_of(expr, &skip);
+            let mut names =
+                Names { variables: known.clone(), ..Names::new(self, &relations, rows.time) };
+            names.binder.columns[slot].ty = names.type_of(expr, &skip);
             measures.push((slot, formula(self, expr, None)?));
             self.columns[slot].flows =
                 Some(Names::new(self, &relations, rows.time).flows(expr, &skip));
-            Names::new(self, &relations, rows.time).note_shape(slot, expr, &skip);
+            Names { variables: known.clone(), ..Names::new(self, &relations, rows.time) }
+                .note_shape(slot, expr);
             add_column(&mut items, &name.text, slot, name.span)?;
         }
         if items.is_empty() {
@@ -341,6 +348,10 @@ impl Scope for Match<'_, '_> {
         self.names.charge_bytes(span, bytes)
     }
 
+    fn typing(&mut self, expr: &Expr) -> Result<Typing, SqlError> {
+        self.names.typing(expr)
+    }
+
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
         reject_type_test(expr)?;
         let call = match &expr.kind {
@@ -377,6 +388,10 @@ impl Scope for Match<'_, '_> {
 impl Scope for Argument<'_, '_, '_> {
     fn charge_bytes(&mut self, span: Span, bytes: usize) -> Result<(), SqlError> {
         self.outer.charge_bytes(span, bytes)
+    }
+
+    fn typing(&mut self, expr: &Expr) -> Result<Typing, SqlError> {
+        self.outer.typing(expr)
     }
 
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {

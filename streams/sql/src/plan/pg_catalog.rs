@@ -1,4 +1,4 @@
-//! The functions of PostgreSQL's catalog, and names with a schema. Only queries have them.
+//! The functions of PostgreSQL's catalog, which only queries have, and names with a schema.
 
 use super::Binder;
 use super::prepared::Purpose;
@@ -7,14 +7,14 @@ use crate::ast::{CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::error::{SqlError, SqlState};
 use crate::expr::{Program, compile};
 use crate::pg_catalog::functions;
-use crate::pg_catalog::names::check_in_pipeline;
+use crate::pg_catalog::names::{name_in_pipeline, schema_names};
 use crate::value::Value;
 
 impl Binder<'_> {
     /// Rejects a schema in the target of a new pipeline, and in the topics of its options.
     pub(super) fn check_written_names(&self, create: &CreatePipeline) -> Result<(), SqlError> {
         if let Target::Topic(target) = &create.target {
-            check_in_pipeline(target, self.catalog)?;
+            name_in_pipeline(target, self.catalog)?;
         }
         create.options.iter().try_for_each(|(_, value)| self.check_written_name(value))
     }
@@ -22,7 +22,7 @@ impl Binder<'_> {
     /// The same for one value, if it is a name.
     pub(super) fn check_written_name(&self, value: &Expr) -> Result<(), SqlError> {
         let ExprKind::Path(path) = &value.kind else { return Ok(()) };
-        check_in_pipeline(&TableName::of_path(path, value.span), self.catalog)
+        name_in_pipeline(&TableName::of_path(path, value.span), self.catalog).map(drop)
     }
 }
 
@@ -83,15 +83,24 @@ impl Names<'_, '_> {
             .with_state(SqlState::FeatureNotSupported))
     }
 
-    /// Whether a path starts with a schema and an input, as `public.orders.id` does.
-    pub(super) fn starts_with_schema(&self, path: &[Name]) -> bool {
-        let [schema, table, _, ..] = path else { return false };
+    /// The number of names before the input of a path: 1 in `public.orders.id`.
+    pub(super) fn schema_names(&self, path: &[Name]) -> usize {
         let is_input = |name: &Name| {
             let outer = self.binder.enclosing.iter().flat_map(|it| it.relations.iter());
-            outer.chain(self.relations).any(|it| it.alias.as_ref() == Some(&name.text))
+            let aliases = outer.chain(self.relations).filter_map(|it| it.alias.as_deref());
+            let name = self.binder.spelled(name, aliases.clone());
+            { aliases }.any(|it| it == name.text)
         };
-        self.binder.qualified.contains(&format!("{}.{}", schema.text, table.text))
-            && is_input(table)
-            && !is_input(schema)
+        let count = match path {
+            [_, _, _, ..] if self.binder.rules.has_schemas => schema_names(&path[..path.len() - 1]),
+            _ => 0,
+        };
+        let count = match path {
+            [schema, table, _, ..] if count == 0 => usize::from(
+                self.binder.qualified.contains(&format!("{}.{}", schema.text, table.text)),
+            ),
+            _ => count,
+        };
+        if count > 0 && is_input(&path[count]) && !is_input(&path[0]) { count } else { 0 }
     }
 }

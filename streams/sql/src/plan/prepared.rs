@@ -3,20 +3,21 @@
 //! A query is first bound without arguments, only to find its [`Signature`]. Each execution binds it again,
 //! with the arguments as constants, and with the same fields for each `*`.
 
-mod shapes;
+mod operands;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Binder;
+use super::inference::{Basis, unquoted, written_time};
 use super::scope::Names;
 use super::select::{BYTES_PER_WORK, SUFFIX, Selected, unique_field};
 use super::tree::{Member, Slot};
 use crate::ast::{Expr, ExprKind, Limit, Query, SelectItem};
 use crate::column::{Column, ColumnType, Shape};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::{Binding, Program, children, column_name, compile, no_parameter, to_bool};
+use crate::expr::{Binding, Program, children, column_name, compile, no_parameter};
 use crate::value::time::Written;
-use crate::value::{Decimal, OwnedValue, Value, with_arena};
+use crate::value::{OwnedValue, Value};
 
 /// The functions that become constants, and may have other values in the next execution.
 const VARYING: [&str; 3] = ["now", "current_date", "current_setting"];
@@ -35,12 +36,15 @@ pub struct Signature {
     /// The fields of each such object, if they are known.
     stars: Vec<Option<Vec<String>>>,
     literals: TypedLiterals,
+    /// If some of those are in views, their places are valid only for the same texts.
+    views: Option<u32>,
 }
 
 /// The lines and columns of the operands that get another type from their context, and that type.
 type TypedLiterals = BTreeMap<(u32, u32), ColumnType>;
 
 /// Why a statement is bound.
+#[derive(Clone)]
 pub(crate) enum Purpose<'a> {
     /// To run without parameters and without a header.
     Plain,
@@ -51,11 +55,11 @@ pub(crate) enum Purpose<'a> {
 }
 
 /// The types that are known so far.
+#[derive(Clone)]
 pub(crate) struct Inferred {
     parameters: Vec<Option<ColumnType>>,
-    slots: HashMap<Slot, Shape>,
     /// The results of functions and operators. Whether such a time has a zone may be a guess.
-    computed: BTreeSet<Slot>,
+    pub(super) computed: BTreeSet<Slot>,
     literals: TypedLiterals,
 }
 
@@ -64,7 +68,6 @@ impl Inferred {
     pub(crate) fn new(parameters: &[Option<ColumnType>]) -> Self {
         Self {
             parameters: parameters.to_vec(),
-            slots: HashMap::new(),
             computed: BTreeSet::new(),
             literals: TypedLiterals::new(),
         }
@@ -89,6 +92,17 @@ impl Inferred {
 impl Purpose<'_> {
     pub(super) fn parameter_slots(&self) -> usize {
         if let Self::Reuse(signature) = self { signature.parameters.len() } else { 0 }
+    }
+
+    /// `None` if it is not known yet.
+    pub(super) fn parameter_type(&mut self, number: u16) -> Option<ColumnType> {
+        match self {
+            Self::Plain => None,
+            Self::Describe(inferred) => *inferred.parameter(number),
+            Self::Execute(signature, _) | Self::Reuse(signature) => {
+                signature.parameters.get(usize::from(number) - 1).copied()
+            }
+        }
     }
 
     pub(super) fn argument(&self, number: u16, span: Span) -> Result<&OwnedValue, SqlError> {
@@ -201,8 +215,7 @@ impl Names<'_, '_> {
                 Value::Null,
             )]))));
         }
-        self.infer_parameters(expr);
-        self.note_time_literals(expr);
+        self.note_operands(expr);
         Ok(None)
     }
 }
@@ -235,13 +248,17 @@ impl Binder<'_> {
                 SelectItem::Expr { expr, alias: None } if expr.span == *span => Some(label(expr)),
                 _ => None,
             });
-            let name = unnamed.or(field.split(SUFFIX).next()).unwrap_or_default().to_owned();
-            signature.columns.push(Column { name, field, ty: self.shape(*slot).column_type() });
+            // The field has the spelling of the column's definition.
+            let own = field.split(SUFFIX).next().unwrap_or_default();
+            let name = unnamed.filter(|it| !it.eq_ignore_ascii_case(own)).unwrap_or(own).to_owned();
+            let ty = self.shape(*slot, Basis::Sampled).column_type();
+            signature.columns.push(Column { name, field, ty });
         }
         if let Purpose::Describe(inferred) = &self.purpose {
             let types = inferred.parameters.iter().map(|ty| ty.unwrap_or(ColumnType::Text));
             signature.parameters = types.collect();
             signature.literals.clone_from(&inferred.literals);
+            signature.views = self.uses.views.hash_for(signature.literals.keys().map(|it| it.0));
         }
         Ok(signature)
     }
@@ -250,7 +267,8 @@ impl Binder<'_> {
     fn fields_of(&mut self, object: Slot) -> Option<Vec<String>> {
         let parts = self.columns[object].parts.clone();
         if parts.is_empty() {
-            let Shape::Object { fields, is_complete: true } = self.shape(object) else {
+            let Shape::Object { fields, is_complete: true } = self.shape(object, Basis::Sampled)
+            else {
                 return None;
             };
             return Some(fields.iter().map(|(name, _)| name.clone()).collect());
@@ -268,7 +286,8 @@ impl Binder<'_> {
         selected: &mut Selected,
     ) -> Result<(), SqlError> {
         let items = std::mem::take(&mut selected.relation.items);
-        if !items.iter().map(|(name, _)| name).eq(&signature.items) {
+        let views = self.uses.views.hash_for(signature.literals.keys().map(|it| it.0));
+        if !items.iter().map(|(name, _)| name).eq(&signature.items) || views != signature.views {
             let message = "the columns have changed since the statement was prepared";
             return Err(SqlError::new(Span::default(), message, "prepare it again")
                 .with_state(SqlState::StaleStatement));
@@ -319,37 +338,6 @@ impl Signature {
     pub fn add_column(&mut self, name: &str, ty: ColumnType) {
         let field = unique_field(name, self.columns.len());
         self.columns.push(Column { name: name.to_owned(), field, ty });
-    }
-}
-
-/// The value of a text in quotes as a number, a boolean or JSON. Some drivers quote all arguments.
-fn unquoted(expr: &Expr, ty: ColumnType) -> Option<Value<'_>> {
-    let ExprKind::Text(text) = &expr.kind else { return None };
-    match ty {
-        ColumnType::Boolean => to_bool(Value::Text(text)).map(Value::Bool),
-        ColumnType::Array(_) => (text == "{}").then_some(Value::Json("[]")),
-        ColumnType::Jsonb => {
-            let is_json = with_arena(|arena| {
-                matches!(Value::parse_json(text.as_bytes(), arena), Ok(Value::Json(_)))
-            });
-            is_json.then_some(Value::Json(text.trim_ascii()))
-        }
-        _ => ty.wider(ColumnType::Numeric).and_then(|_| Decimal::parse(text)).map(Value::Number),
-    }
-}
-
-/// The time in a quoted text, which may be cast to a type without a zone.
-fn written_time(expr: &Expr) -> Option<Value<'_>> {
-    match &expr.kind {
-        ExprKind::Text(text) => Value::Text(text).to_time(),
-        ExprKind::Cast { value, to, .. } => written_time(value).filter(|time| {
-            matches!(
-                (time, ColumnType::named(to)),
-                (Value::Date(_), Some(ColumnType::Date))
-                    | (Value::Date(_) | Value::Local(_), Some(ColumnType::Timestamp))
-            )
-        }),
-        _ => None,
     }
 }
 

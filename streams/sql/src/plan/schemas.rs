@@ -10,7 +10,7 @@ use super::options::Format;
 use super::originals::{has_open_type, no_message};
 use super::scope::{Names, unknown_among};
 use super::tree::{Node, Output, Slot, Source};
-use super::types::{field_of, heap_bytes, scalar_name, type_of};
+use super::types::{field_of, heap_bytes, of_column_type, scalar_name, type_of};
 use super::{Binder, TYPE_BYTES_PER_WORK};
 use crate::ast::{BinaryOperator, CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::error::{Span, SqlError, SqlState};
@@ -214,7 +214,11 @@ impl Names<'_, '_> {
             let (slot, taken) = self.resolve(path).ok()?;
             self.binder.type_within(slot, &path[taken..]).ok()?.cloned()
         };
-        let ty = type_of(expr, &mut of_path)?;
+        let ty = match (type_of(expr, &mut of_path), self.certain_shape(expr).scalar()) {
+            // `||` takes an array for a text.
+            (None | Some(Type::Text), Some(certain)) => of_column_type(certain)?,
+            (ty, _) => ty?,
+        };
         Some(self.binder.keep_type(ty))
     }
 
@@ -229,6 +233,9 @@ impl Names<'_, '_> {
         else {
             return Ok(());
         };
+        if self.binder.rules.has_typed_values {
+            return Ok(());
+        }
         for (field, constant) in [(left, right), (right, left)] {
             if let (ExprKind::Path(path), ExprKind::Number(_) | ExprKind::Text(_)) =
                 (&field.kind, &constant.kind)

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 
 use vltava_schemas::SchemaType;
 
+use super::from_functions::check_scalar;
 use super::group::Group;
 use super::options::dotted;
 use super::originals::TYPE_OF;
 use super::tree::{Member, Op, Slot, Window};
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
+use crate::column::{ColumnType, Shape};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::{Binding, Program, Scope, canonical_with, children, compile, quoted};
+use crate::expr::{Binding, Program, Scope, Typing, canonical_with, children, compile, quoted};
 use crate::pg_catalog::{is_catalog_topic, unsupported};
 use crate::value::{OwnedValue, Value};
 
@@ -40,13 +42,28 @@ pub(super) struct Names<'s, 'a> {
     /// The results of the window functions, by their places in the text.
     pub(super) windows: Vec<(Span, Slot)>,
     /// In `QUALIFY`: the columns of the `SELECT`.
-    pub(super) aliases: BTreeMap<String, Program>,
+    pub(super) aliases: BTreeMap<String, (Program, Shape)>,
+    /// In a pattern: its variables, with which a path can start.
+    pub(super) variables: Vec<String>,
+    /// Whether the expressions are the casts of a declaration, which are the same in all dialects.
+    pub(super) reads_declaration: bool,
 }
 
 impl<'s, 'a> Names<'s, 'a> {
     pub(super) fn new(binder: &'s mut Binder<'a>, relations: &'s [Relation], time: Slot) -> Self {
-        let (computed, windows, aliases) = Default::default();
-        Self { binder, relations, time, window: None, group: None, computed, windows, aliases }
+        let (computed, windows, aliases, variables) = Default::default();
+        Self {
+            binder,
+            relations,
+            time,
+            window: None,
+            group: None,
+            computed,
+            windows,
+            aliases,
+            variables,
+            reads_declaration: false,
+        }
     }
 
     /// Compiles an expression, and describes it.
@@ -71,11 +88,16 @@ impl<'s, 'a> Names<'s, 'a> {
         let kind = self.item_time_kind(expr).max(self.binder.columns[slot].item_time_kind);
         self.binder.columns[slot].item_time_kind = kind;
         if is_new {
+            if let ExprKind::Cast { to, .. } = &expr.kind
+                && ColumnType::named(to) == Some(ColumnType::Numeric)
+            {
+                self.binder.columns[slot].precision.clone_from(&to.args);
+            }
             self.binder.columns[slot].is_date =
                 self.binder.columns[slot].time_kind.is_some() && self.is_date(expr);
             self.binder.columns[slot].exact_text = self.describe_exactly(expr);
             self.binder.columns[slot].ty = self.type_of(expr, &|_| 0);
-            self.note_shape(slot, expr, &|_| 0);
+            self.note_shape(slot, expr);
             self.binder.columns[slot].copy_of = self.copied(expr).ok().flatten();
             self.binder.columns[slot].flows = Some(self.flows(expr, &|_| 0));
         }
@@ -98,7 +120,17 @@ impl<'s, 'a> Names<'s, 'a> {
         // Release 1.0 takes `o."a.b"` for `o.a.b`, and the stores of its statements depend on that.
         let field: fn(&str) -> String =
             if self.binder.rules.distinguishes_quoted_fields { quoted } else { str::to_owned };
-        self.text(expr, |_, slot| format!("#{slot}"), field)
+        let mut text = self.text(expr, |_, slot| format!("#{slot}"), field);
+        // The text has `decimal` for each of these types.
+        let mut next: Vec<_> =
+            self.binder.rules.has_typed_values.then_some(expr).into_iter().collect();
+        while let Some(expr) = next.pop() {
+            next.extend(children(expr));
+            if let ExprKind::Cast { to, .. } = &expr.kind {
+                text.extend(ColumnType::named(to).map(ColumnType::name));
+            }
+        }
+        text
     }
 
     fn text(
@@ -129,8 +161,9 @@ impl<'s, 'a> Names<'s, 'a> {
 
     /// The column with which a path starts, and how many of its names that takes.
     pub(super) fn resolve(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
-        let skipped = usize::from(self.starts_with_schema(path));
-        let path = &path[skipped..];
+        let skipped = self.schema_names(path);
+        let respelled = self.respelled(&path[skipped..]);
+        let path = respelled.as_deref().unwrap_or(&path[skipped..]);
         let (slot, taken) =
             self.resolve_outside(path)?.map_or_else(|| self.resolve_here(path), Ok)?;
         self.binder.type_within(slot, &path[taken..])?;
@@ -257,7 +290,7 @@ impl Scope for Names<'_, '_> {
             return Ok(Some(binding));
         }
         if let ExprKind::Path(path) = &expr.kind
-            && let Some(program) = self.aliases.get(&path[0].text).filter(|_| path.len() == 1)
+            && let Some((program, _)) = self.aliases.get(&path[0].text).filter(|_| path.len() == 1)
         {
             self.binder.charge(expr.span, program.step_count())?;
             return Ok(Some(Binding::Computed(program.clone())));
@@ -265,6 +298,7 @@ impl Scope for Names<'_, '_> {
         if let ExprKind::Call(call) = &expr.kind {
             self.binder.charge(expr.span, CALL_WORK)?;
             self.check_counts_column(call)?;
+            check_scalar(call)?;
             if call.over.is_some() {
                 return Ok(Some(Binding::Slot(self.window_result(call)?)));
             }
@@ -295,6 +329,10 @@ impl Scope for Names<'_, '_> {
                 None => Ok(self.worker_result(expr)?.map(Binding::Slot)),
             },
         }
+    }
+
+    fn typing(&mut self, expr: &Expr) -> Result<Typing, SqlError> {
+        self.typing_of(expr)
     }
 
     fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError> {

@@ -18,7 +18,7 @@ use super::workers::Before;
 use super::{Binder, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{BinaryOperator, Expr, ExprKind, OrderBy, Over, Query, Select, SelectItem};
 use crate::error::{Span, SqlError};
-use crate::expr::{Program, children, column_name};
+use crate::expr::{Program, children};
 
 /// The most rows that `row_number()` or `LIMIT` keeps for one key.
 const PLACES_MAX: usize = 1000;
@@ -47,6 +47,8 @@ struct Projection {
     ranking: Option<Ranking>,
     /// Whether two columns may have the same name.
     has_header: bool,
+    /// Whether a column without an alias keeps its name although an earlier one has it.
+    repeats_names: bool,
 }
 
 struct Item {
@@ -74,6 +76,7 @@ impl<'a> Binder<'a> {
         query: &'a Query,
         is_answer: bool,
     ) -> Result<Selected, SqlError> {
+        self.descend(query.selects[0].span)?;
         let depth = self.with.len();
         self.with.extend(&query.with);
         // A condition around a set operation or a `LIMIT` cannot limit a ranking within it.
@@ -87,6 +90,7 @@ impl<'a> Binder<'a> {
         };
         self.limited = limited;
         self.with.truncate(depth);
+        self.views.levels -= 1;
         selected.relation.rename(&query.columns)?;
         match (query.order_by.first(), self.purpose.limit(query)?) {
             (_, Some(_)) if is_answer && self.ends => {
@@ -159,7 +163,13 @@ impl<'a> Binder<'a> {
             let by: Vec<_> = select
                 .group_by
                 .iter()
-                .map(|key| if names.is_declared(key) { key } else { selected_as(select, key) })
+                .map(|key| {
+                    if names.is_declared(key) {
+                        key
+                    } else {
+                        selected_as(names.binder, select, key)
+                    }
+                })
                 .collect();
             names.group_by(&by, &from.rows, select.span)?;
         }
@@ -169,7 +179,8 @@ impl<'a> Binder<'a> {
         let windows = names.windows_of(select, order_by, is_stream)?;
         let qualify = names.qualify(select)?;
         let has_header = names.binder.with_header.contains(&select.span);
-        let mut projection = Projection { has_header, ..Projection::default() };
+        let repeats_names = has_header && names.binder.now.is_none();
+        let mut projection = Projection { has_header, repeats_names, ..Projection::default() };
         let is_tested = select.distinct.is_none() && names.binder.tested.contains(&select.span);
         for item in select
             .items
@@ -360,12 +371,15 @@ impl Projection {
         let (expr, alias) = match item {
             SelectItem::Expr { expr, alias } => (expr, alias),
             SelectItem::Fields(object) => return self.add_fields(names, object),
-            SelectItem::All { of: Some(name), .. } if names.is_only_column(name) => {
-                let kind = ExprKind::Path(vec![name.clone()]);
-                return self.add_fields(names, &Expr { kind, span: name.span });
-            }
-            SelectItem::All { of, span } => {
-                return self.add_all(names, of.as_ref().map(|name| name.text.as_str()), *span);
+            SelectItem::All { of: None, span } => return self.add_all(names, None, *span),
+            SelectItem::All { of: Some(name), span } => {
+                let aliases = names.relations.iter().filter_map(|it| it.alias.as_deref());
+                let name = names.binder.spelled(name, aliases);
+                if !names.is_only_column(&name) {
+                    return self.add_all(names, Some(&name.text), *span);
+                }
+                let span = name.span;
+                return self.add_fields(names, &Expr { kind: ExprKind::Path(vec![name]), span });
             }
         };
         let slot = match &expr.kind {
@@ -381,12 +395,12 @@ impl Projection {
         let name = if let Some(alias) = alias {
             alias.text.clone()
         } else {
-            let plain = column_name(expr).unwrap_or("column");
+            let plain = names.column_name(expr).unwrap_or_else(|| "column".to_owned());
             let numbered = (2..=self.items.len() + 1).map(|number| format!("{plain}_{number}"));
             let explicit = self.items.iter().filter(|item| !item.is_implicit);
             let taken: BTreeSet<_> = explicit.filter_map(|item| item.name.as_ref()).collect();
-            let is_free = |name: &String| !taken.contains(name);
-            std::iter::once(plain.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
+            let is_free = |name: &String| self.repeats_names || !taken.contains(name);
+            std::iter::once(plain.clone()).chain(numbered).find(is_free).unwrap_or_default()
         };
         if name == "_topic" && !matches!(expr.kind, ExprKind::Path(_)) {
             names.binder.columns[slot].prefix = prefix(expr).unwrap_or_default();
@@ -509,6 +523,7 @@ impl Projection {
             } else {
                 names.slot(expr, &mut self.ops)?
             };
+            names.binder.check_order(slot, expr.span)?;
             Ok(SortKey { slot, is_descending: *is_descending, nulls_first: *nulls_first })
         };
         keys.iter().map(key).collect()
@@ -517,7 +532,9 @@ impl Projection {
     fn column_or_slot(&mut self, names: &mut Names<'_, '_>, expr: &Expr) -> Result<Slot, SqlError> {
         let item = match &expr.kind {
             ExprKind::Path(path) if path.len() == 1 => {
-                self.items.iter().find(|item| item.name.as_ref() == Some(&path[0].text))
+                let known = self.items.iter().filter_map(|item| item.name.as_deref());
+                let name = names.binder.spelled(&path[0], known);
+                self.items.iter().find(|item| item.name.as_ref() == Some(&name.text))
             }
             ExprKind::Number(_) => {
                 let before = self.items.get(..count(expr)?);
@@ -580,13 +597,16 @@ fn in_having(select: &Select, error: SqlError) -> SqlError {
 }
 
 /// The column that a key of `GROUP BY` names by its number or its alias; otherwise the key itself.
-fn selected_as<'e>(select: &'e Select, key: &'e Expr) -> &'e Expr {
+fn selected_as<'e>(binder: &Binder<'_>, select: &'e Select, key: &'e Expr) -> &'e Expr {
     let column = match &key.kind {
         ExprKind::Number(_) => {
             count(key).ok().and_then(|number| expressions(select).nth(number - 1))
         }
-        ExprKind::Path(path) if path.len() == 1 => expressions(select)
-            .find(|(expr, alias)| *alias == Some(path[0].text.as_str()) && !has_aggregate(expr)),
+        ExprKind::Path(path) if path.len() == 1 => {
+            let name = binder.spelled(&path[0], expressions(select).filter_map(|it| it.1));
+            expressions(select)
+                .find(|(expr, alias)| *alias == Some(&name.text) && !has_aggregate(expr))
+        }
         _ => None,
     };
     column.map_or(key, |(expr, _)| expr)

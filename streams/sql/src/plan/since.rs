@@ -44,6 +44,7 @@ impl Names<'_, '_> {
     }
 
     fn implied_bound(&mut self, condition: &Expr) -> Option<LowerBound> {
+        let condition = self.with_casts(condition).ok()?;
         let combined = match &condition.kind {
             ExprKind::Between { value, low, .. } => return self.compared(value, low, false),
             ExprKind::Binary(left, operator, right) => {

@@ -98,10 +98,10 @@ impl<'a> Binder<'a> {
         Ok(all)
     }
 
-    /// Within a subquery of an expression, a stream is the table of all its records.
+    /// In a view, and within a subquery of an expression, a stream is the table of all its records.
     fn source(&mut self, relation: &'a ast::Relation) -> Result<Joined, SqlError> {
         let mut joined = self.relation(relation)?;
-        if !self.enclosing.is_empty() && joined.window.is_none() {
+        if self.has_only_tables || !self.enclosing.is_empty() && joined.window.is_none() {
             joined.rows = self.weighted(joined.rows);
         }
         Ok(joined)
@@ -155,10 +155,16 @@ impl<'a> Binder<'a> {
         right.check_no_window(span)?;
         right.relations.iter().try_for_each(|it| check_alias(&all.relations, it, span))?;
         let mut pairs = Vec::new();
+        let mut merged_names = Vec::new();
         for name in &join.using {
             let [left, right] = [&all.relations[after_comma..], &right.relations].map(|side| {
-                Names::new(self, side, side[0].time).resolve_here(std::slice::from_ref(name))
+                let mut names = Names::new(self, side, side[0].time);
+                let path = names
+                    .respelled(std::slice::from_ref(name))
+                    .unwrap_or_else(|| vec![name.clone()]);
+                names.resolve_here(&path).map(|(slot, _)| (slot, path))
             });
+            merged_names.extend(left.iter().map(|(_, path)| Some(path[0].text.clone())));
             pairs.push([left?.0, right?.0]);
         }
         let using = (!pairs.is_empty()).then(|| equate(&pairs, &mut right.relations, span));
@@ -173,13 +179,32 @@ impl<'a> Binder<'a> {
             all = self.join([left, right], join, on, reads)?.into();
         }
         if let Some(merged) = all.relations.last_mut().filter(|_| using.is_some()) {
-            let slots = pairs.into_iter().map(|pair| match join.kind {
-                JoinKind::Full => self.either(pair, &mut all.current.inputs[0].node.ops),
-                kind => pair[usize::from(kind == JoinKind::Right)],
-            });
-            merged.items = join.using.iter().map(|it| Some(it.text.clone())).zip(slots).collect();
+            let slots = pairs.into_iter().map(|pair| self.merged(pair, join, &mut all.current));
+            let slots = slots.collect::<Result<Vec<_>, _>>()?;
+            merged.items = merged_names.into_iter().zip(slots).collect();
         }
         Ok(all)
+    }
+
+    /// The column that `USING` makes of a pair, in their common type.
+    fn merged(
+        &mut self,
+        pair: [Slot; 2],
+        join: &ast::Join,
+        joined: &mut Product,
+    ) -> Result<Slot, SqlError> {
+        let span = join.relation.span;
+        // Types that do not fit are those of a `_key` and its value. Any others have failed as a condition.
+        let ty = self.common_column_type(&pair).unwrap_or_default();
+        let own = pair[usize::from(join.kind == JoinKind::Right)];
+        let at = joined.slots(self).iter().position(|it| it.contains(&own)).unwrap_or(0);
+        let ops = &mut joined.inputs[at].node.ops;
+        if join.kind != JoinKind::Full {
+            return self.in_type((own, span), ty, ops);
+        }
+        let pair =
+            [self.in_type((pair[0], span), ty, ops)?, self.in_type((pair[1], span), ty, ops)?];
+        Ok(self.either(pair, ops))
     }
 
     fn add_table(

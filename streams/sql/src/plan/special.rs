@@ -12,6 +12,7 @@ use super::{Binder, Relation, Rows};
 use crate::ast::Expr;
 use crate::error::{Span, SqlError};
 use crate::expr::{column_name, constant};
+use crate::pg_catalog::names::topic_without_schema;
 use crate::value::Value;
 
 /// The most features of `CLUSTERS`.
@@ -204,7 +205,7 @@ impl<'a> Binder<'a> {
     /// A further topic that the statement writes. A query reports those records as rejected.
     fn side_topic(&mut self, expr: &Expr) -> Result<String, SqlError> {
         self.check_written_name(expr)?;
-        let topic = topic(expr)?;
+        let topic = topic(&topic_without_schema(expr, self.catalog))?;
         if self.now.is_some() {
             return Ok(self.options.errors.clone());
         }

@@ -18,6 +18,7 @@ use super::scope::Names;
 use super::select::Selected;
 use super::tree::weighted::{TableJoinKind, Weighted};
 use super::tree::{Node, Op, Slot, Slots, Source};
+use super::views::DEPTH_PER_LEVEL;
 use super::{Binder, Relation, Rows};
 use crate::ast::{BinaryOperator, Expr, ExprKind, Query, Subquery, SubqueryKind};
 use crate::error::{Span, SqlError, SqlState};
@@ -36,8 +37,8 @@ pub(super) struct Enclosing {
 /// The subqueries of one `SELECT`.
 #[derive(Default)]
 pub(super) struct Subqueries<'a> {
-    /// Those in clauses that can have them.
-    allowed: Vec<(Span, &'a Subquery)>,
+    /// Those in clauses that can have them, each with its depth in its expression.
+    allowed: Vec<(Span, &'a Subquery, usize)>,
     /// Their values, by their place and whether they follow `GROUP BY`.
     known: Vec<((Span, bool), Program)>,
     /// Those that are not joined yet, in the order of their slots.
@@ -72,13 +73,17 @@ enum Kind {
 
 impl<'a> Subqueries<'a> {
     pub(super) fn allow(&mut self, exprs: impl IntoIterator<Item = &'a Expr>) {
+        self.allow_at(0, exprs);
+    }
+
+    fn allow_at(&mut self, depth: usize, exprs: impl IntoIterator<Item = &'a Expr>) {
         for expr in exprs {
             match &expr.kind {
-                ExprKind::Subquery(subquery) => self.allowed.push((expr.span, subquery)),
+                ExprKind::Subquery(subquery) => self.allowed.push((expr.span, subquery, depth)),
                 ExprKind::Call(call) if call.worker().is_some() => continue,
                 _ => {}
             }
-            self.allow(children(expr));
+            self.allow_at(depth + 1, children(expr));
         }
     }
 
@@ -143,13 +148,13 @@ impl Names<'_, '_> {
         if let Some((_, program)) = known.iter().find(|it| it.0 == (span, is_grouped)) {
             return Ok(program.clone());
         }
-        let Some(&(_, subquery)) = allowed.iter().find(|it| it.0 == span) else {
+        let Some(&(_, subquery, depth)) = allowed.iter().find(|it| it.0 == span) else {
             let help = "use it in WHERE, or as a column of a subquery in FROM";
             return Err(SqlError::new(span, "a subquery cannot be used here", help)
                 .with_state(SqlState::FeatureNotSupported));
         };
         let operands = children(expr).into_iter().map(|it| self.program(it));
-        let operands = operands.collect::<Result<Vec<_>, _>>()?;
+        let mut operands = operands.collect::<Result<Vec<_>, _>>()?;
         let text = self.describe(expr);
         let binder = &mut *self.binder;
         let first_read = binder.reads.len();
@@ -158,9 +163,11 @@ impl Names<'_, '_> {
         {
             binder.tested.push(only.span);
         }
-        let (Selected { rows, relation, .. }, parameters) =
+        binder.views.levels += depth / DEPTH_PER_LEVEL;
+        let (Selected { mut rows, relation, .. }, parameters) =
             binder.enclosed(&subquery.query, self.relations, self.time)?;
-        let items = relation.items;
+        binder.views.levels -= depth / DEPTH_PER_LEVEL;
+        let mut items = relation.items;
         let wanted = operands.len().max(1);
         if subquery.kind != SubqueryKind::Exists
             && (items.len() != wanted || items.iter().any(|(name, _)| name.is_none()))
@@ -172,6 +179,12 @@ impl Names<'_, '_> {
                 format!("select exactly {wanted}, without *"),
             ));
         }
+        if let SubqueryKind::Any { values, operator } = &subquery.kind {
+            for ((value, own), (_, column)) in values.iter().zip(&mut operands).zip(&mut items) {
+                self.compare_with_column((value, own), *operator, (column, &mut rows.node.ops))?;
+            }
+        }
+        let binder = &mut *self.binder;
         let result = binder.hidden_column(&text);
         binder.columns[result].ty = Some(Type::Boolean.into());
         let mut program = Program::slot(result);

@@ -9,7 +9,7 @@ use super::index::KeyConditions;
 use super::prepared::{Inferred, Purpose};
 use super::tree::{Node, Source, Tree};
 use super::{Binder, Relation, bind_query};
-use crate::ast::Statement;
+use crate::ast::{ObjectKind, Statement};
 use crate::catalog::Catalog;
 use crate::column::Column;
 use crate::error::{SqlError, SqlState};
@@ -47,7 +47,9 @@ pub(crate) fn find(
 ) -> Result<TableColumns, SqlError> {
     let mut scans = tree.root.all();
     scans.retain(|it| matches!(&*it.source, Source::Scan { topic, .. } if lists_columns(topic)));
-    let Some(span) = scans.first().map(|it| it.span) else { return Ok(Vec::new()) };
+    let Some(span) = scans.first().map(|it| tree.uses.views.place(it.span)) else {
+        return Ok(Vec::new());
+    };
     let mut tables = pg_catalog::tables(catalog);
     if let Some(chosen) = chosen_tables(tree, &scans) {
         tables.retain(|it| {
@@ -66,7 +68,13 @@ pub(crate) fn find(
     let mut found = Vec::new();
     let mut columns_left = COLUMNS_MAX;
     for table in tables {
-        let columns = describe(&table.topic, tree, now, catalog).map_err(|error| {
+        let described = describe(&table.topic, tree, now, catalog);
+        // The user may read a view only with the permissions on its inputs.
+        let is_denied = |error: &SqlError| error.state == SqlState::InsufficientPrivilege;
+        if table.kind == ObjectKind::View && described.as_ref().is_err_and(is_denied) {
+            continue;
+        }
+        let columns = described.map_err(|error| {
             let message = format!("cannot list the columns of {}: {}", table.name, error.message);
             SqlError::new(span, message, HELP).with_state(error.state)
         })?;

@@ -47,7 +47,10 @@ impl Binder<'_> {
             let found = inputs_of(equality, &slots).filter(|it| !is_time(it[0]) || is_time(it[1]));
             pairs.extend(found.map(|all| all.map(|at| equality.operands[at].0.as_slot())));
         }
-        let equated: Vec<_> = pairs.iter().filter_map(|pair| pair[1]).collect();
+        let is_unique = [0, 1].map(|side| {
+            let equated: Vec<_> = pairs.iter().filter_map(|pair| pair[side]).collect();
+            self.is_unique(&sides[side], &equated)
+        });
         let mut slots = [sides[0].key(), sides[1].key()].concat();
         let mut ops = Vec::new();
         let is_topic =
@@ -70,7 +73,7 @@ impl Binder<'_> {
             }
             TableJoinKind::Full => None,
             TableJoinKind::Mark(_) => sides[0].table.clone(),
-            _ => sides[0].table.clone().filter(|_| self.is_unique(&sides[1], &equated)),
+            _ => sides[0].table.clone().filter(|_| is_unique[1]),
         };
         let [left, right] = sides;
         let words = match kind {
@@ -83,6 +86,9 @@ impl Binder<'_> {
         let origin = format!("({} {words} {} ON {on})", left.origin, right.origin);
         let mut node = self.join_nodes([left.node, right.node], kind, conditions, (&origin, span));
         node.ops.extend(ops);
+        if let Source::Weighted(Weighted::Join(join)) = &mut *node.source {
+            join.unique_side = (is_unique[0] != is_unique[1]).then_some(usize::from(is_unique[1]));
+        }
         let mut time = left.time;
         if !matches!(kind, TableJoinKind::Mark(_)) {
             time = self.typed_column(&format!("{origin}._time"), Type::Timestamp);
@@ -136,6 +142,7 @@ impl Binder<'_> {
             matches_null: Vec::new(),
             conditions: Vec::new(),
             inequality: None,
+            unique_side: None,
             store: Store::default(),
         };
         self.connect(&mut join, conditions);

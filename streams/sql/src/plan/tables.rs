@@ -83,8 +83,7 @@ impl Binder<'_> {
         let span = input.span;
         let (key, weighted) = match (table, &*input.source) {
             (Some(mut key), Source::Scan { record, .. }) => {
-                let primary = &self.columns[key.slots[0]].primary_key;
-                if !primary.is_empty() {
+                if let Some(primary) = &self.columns[key.slots[0]].primary_key {
                     key = Key { slots: primary.clone(), form: KeyForm::Typed };
                 }
                 let store =
@@ -208,8 +207,10 @@ impl Binder<'_> {
 
     /// Whether at most one row of a table has given values in these slots.
     pub(super) fn is_unique(&self, rows: &Rows, slots: &[Slot]) -> bool {
-        let gives =
-            |slot: &Slot, part| slot == part || self.columns[*slot].primary_key.contains(part);
+        let primary_key = |slot: &Slot| self.columns[*slot].primary_key.as_deref();
+        let gives = |slot: &Slot, part| {
+            slot == part || primary_key(slot).is_some_and(|it| it.contains(part))
+        };
         rows.key().iter().all(|part| slots.iter().any(|slot| gives(slot, part)))
     }
 

@@ -14,6 +14,7 @@ use super::tree::{Node, Op, Slot};
 use super::types::type_of;
 use crate::ast::BinaryOperator::{Add, Divide, Multiply, Subtract};
 use crate::ast::{Expr, ExprKind};
+use crate::column::ColumnType;
 use crate::expr::{CastType, Program, TimeKind};
 use crate::value::{Arena, Decimal, Failure, Value, record_key};
 
@@ -24,6 +25,9 @@ const FUNCTIONS: &str = "now current_date timezone date date_trunc date_bin date
 impl Names<'_, '_> {
     /// Whether an expression is known to give dates, also in a statement without schemas.
     pub(super) fn is_date(&mut self, expr: &Expr) -> bool {
+        if let Some(ty) = self.certain_shape(expr).scalar() {
+            return ty == ColumnType::Date;
+        }
         let ty = type_of(expr, &mut |path| {
             // A subquery has an empty name.
             path.first().filter(|name| !name.text.is_empty())?;
@@ -58,6 +62,12 @@ impl Names<'_, '_> {
         use TimeKind::{Any, Point};
         if !self.binder.rules.unifies_times {
             return None;
+        }
+        match self.certain_shape(expr).scalar() {
+            None | Some(ColumnType::Jsonb) => {}
+            Some(ty) if in_array != matches!(ty, ColumnType::Array(_)) => return None,
+            Some(ty) if ty.element() == ColumnType::Interval => return Some(Any),
+            Some(ty) => return ty.element().is_time().then_some(Point),
         }
         let of_column = |binder: &Binder<'_>, slot: Slot| {
             if in_array { binder.item_time_kind(slot) } else { binder.time_kind(slot) }

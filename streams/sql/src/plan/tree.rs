@@ -17,7 +17,8 @@ use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows, Timestamp};
 
 use super::options::Options;
 use crate::ast::Name;
-use crate::catalog::Sample;
+use crate::catalog::{Choices, Sample};
+use crate::column::ColumnType;
 use crate::declaration::{Declaration, Decoding};
 use crate::error::Span;
 use crate::expr::{Aggregate, Program, TimeKind};
@@ -41,6 +42,8 @@ pub(crate) struct Tree {
     pub(crate) fields: NamedFields,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
+    /// Whether each stream is the table of its records, as in a materialized view.
+    pub(crate) has_only_tables: bool,
     /// Whether the rows of all groups may be added up in any order. That needs a query that ends, because
     /// only its final results are seen, and no record is late.
     pub(crate) combines_groups: bool,
@@ -90,8 +93,14 @@ pub(crate) struct Uses {
     pub(crate) push: Option<(String, Store)>,
     /// Whether it has an `ORDER BY` without an effect.
     pub(crate) ignores_order: bool,
-    /// The warning that the result does not have the declared primary key of its target.
-    pub(crate) other_key: Option<String>,
+    /// See [`Plan::declaration`](crate::Plan::declaration).
+    pub(crate) result: Option<Declaration>,
+    /// The other warnings that need no records.
+    pub(crate) warnings: BTreeSet<String>,
+    /// See [`Plan::column_types`](crate::Plan::column_types).
+    pub(crate) column_types: Vec<Option<ColumnType>>,
+    /// What would mean something else in dialect 2, by its line and column.
+    pub(crate) changes: BTreeMap<(u32, u32), String>,
     /// See [`Plan::names_types`](crate::Plan::names_types).
     pub(crate) names_types: Option<Span>,
     /// See [`Plan::schemas`](crate::Plan::schemas).
@@ -100,8 +109,13 @@ pub(crate) struct Uses {
     pub(crate) tables: BTreeMap<String, Declaration>,
     /// See [`Plan::samples`](crate::Plan::samples).
     pub(crate) samples: BTreeMap<String, Sample>,
+    /// See [`Plan::choices`](crate::Plan::choices).
+    pub(crate) choices: Choices,
+    /// With small tables: the slot for [`Subtotals::failure`](weighted::Subtotals::failure).
+    pub(crate) failure: Option<Slot>,
     /// See [`Plan::new_schema`](crate::Plan::new_schema).
     pub(crate) new_schema: Option<(String, Arc<Schema>)>,
+    pub(crate) views: super::used_views::UsedViews,
 }
 
 impl Uses {
@@ -135,8 +149,9 @@ pub(crate) struct Column {
     pub(crate) prefix: String,
     /// Of a `_key`: whether an operator expects its producers to put equal ones into one partition.
     pub(crate) is_trusted: bool,
-    /// Of a `_key`: the columns of its table's primary key, if that is known.
-    pub(crate) primary_key: Vec<Slot>,
+    /// Of a `_key`: the columns of its table's primary key, if that is known. It is empty if the table has
+    /// at most one row.
+    pub(crate) primary_key: Option<Vec<Slot>>,
     /// Of a parameter of a subquery: the column of the outer query.
     pub(crate) outer: Option<Slot>,
     /// Of a placeholder in a key: the place of the operator whose rows nothing identifies.
@@ -147,6 +162,8 @@ pub(crate) struct Column {
     pub(crate) time_kind: Option<TimeKind>,
     /// Whether it gives arrays of those. Unlike a time, such an array finds at most one `_key`.
     pub(crate) item_time_kind: Option<TimeKind>,
+    /// Of a cast to `numeric`: its precision and its scale, as they are written.
+    pub(crate) precision: Vec<u32>,
     /// Whether it is known to give dates.
     pub(crate) is_date: bool,
     /// Of a record that a query reads from a table with an index: the columns of that index.
@@ -467,6 +484,8 @@ impl JoinMethod {
 pub(crate) struct Output {
     /// The fields of the value; a `*` has no name.
     pub(crate) fields: Vec<(Option<String>, Slot)>,
+    /// The fields that are declared without a type, and could be times. Their readers would get texts.
+    pub(crate) untyped: Vec<(String, Slot)>,
     /// The key of a table's records.
     pub(crate) table: Option<Key>,
     /// Where the rows come from. Of a table, with the conditions on its rows.

@@ -6,6 +6,7 @@
 use vltava_schemas::Type;
 
 use crate::ast::{BinaryOperator, Call, Expr, ExprKind, Name, TypeName};
+use crate::column::ColumnType;
 use crate::expr::CastType;
 use crate::value::{DIGITS_MAX, Decimal};
 
@@ -129,6 +130,19 @@ pub(crate) fn type_name(ty: &Type) -> String {
     name.to_owned()
 }
 
+/// The type in a schema for values of a certain type, unless that could lose digits.
+pub(super) fn of_column_type(ty: ColumnType) -> Option<Type> {
+    Some(match ty {
+        ColumnType::Boolean => Type::Boolean,
+        ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt => Type::Long,
+        ColumnType::Text | ColumnType::Uuid => Type::Text,
+        ColumnType::Date => Type::Date,
+        ColumnType::TimestampTz => Type::Timestamp,
+        ColumnType::Array(element) => Type::Array(of_column_type(*element)?.into()),
+        _ => return None,
+    })
+}
+
 fn decimal(scale: u32) -> Type {
     Type::Decimal { precision: PRECISION_MAX, scale: scale.min(PRECISION_MAX) }
 }
@@ -186,7 +200,7 @@ fn cast(to: &TypeName) -> Option<Type> {
         }
         CastType::Instant => Type::Timestamp,
         CastType::Date => Type::Date,
-        CastType::Text(_) => Type::Text,
+        CastType::Text(_) | CastType::Uuid => Type::Text,
         CastType::Decimal(None) | CastType::Local | CastType::Interval | CastType::Json => {
             return None;
         }

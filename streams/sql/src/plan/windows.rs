@@ -1,18 +1,20 @@
-//! `TUMBLE`, `HOP` and `SESSION`.
+//! `TUMBLE`, `HOP` and `SESSION`. In a materialized view, the first two only add columns.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_schemas::Type;
-use vltava_streams::{TimeWindows, hopping};
+use vltava_streams::{TimeWindows, Timestamp, hopping};
 
-use super::Binder;
 use super::from::{Arguments, Joined};
 use super::options::{interval, length, show, text};
-use super::tree::{Window, WindowBound, WindowKind};
+use super::scope::Names;
+use super::tree::{Key, KeyForm, Op, Slot, Window, WindowBound, WindowKind};
+use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::Expr;
 use crate::error::SqlError;
-use crate::value::Interval;
+use crate::expr::{Program, Run};
+use crate::value::{Failure, Interval, Value};
 
 /// The most windows that one record may be in.
 const OVERLAP_MAX: u64 = 1000;
@@ -66,6 +68,9 @@ impl<'a> Binder<'a> {
                 (input, time, WindowKind::Session(gap), format!("session {}", show(gap)))
             }
         };
+        if self.has_only_tables {
+            return self.window_columns(input, time, &kind, &text);
+        }
         text.extend(self.options.emits_updates().then_some(" with updates"));
         let mut joined = self.timed_argument(input, time)?;
         let of = format!("{} {text}", joined.rows.origin);
@@ -78,11 +83,52 @@ impl<'a> Binder<'a> {
                 self.columns[slot].window = Some(Arc::new(bound));
             }
         }
-        let items = &mut joined.relations[0].items;
-        items.retain(|(name, _)| !matches!(name.as_deref(), Some("window_start" | "window_end")));
-        items.push((Some("window_start".to_owned()), start));
-        items.push((Some("window_end".to_owned()), end));
+        add_bounds(&mut joined.relations[0], [start, end]);
         Ok(Joined { window: Some(Window { kind, text, start, end }), ..joined })
+    }
+
+    /// The rows of a table, once for each of their windows. As in a stream, a row without a time fails.
+    fn window_columns(
+        &mut self,
+        input: &'a Expr,
+        expr: &Expr,
+        kind: &WindowKind,
+        text: &str,
+    ) -> Result<Joined, SqlError> {
+        let (WindowKind::Tumble(windows) | WindowKind::Hop(windows)) = kind else {
+            unreachable!("SESSION needs streams")
+        };
+        let Joined { rows, mut relations, .. } = self.argument(input)?;
+        let mut rows = self.weighted(rows);
+        let mut names = Names::new(self, &relations, rows.time);
+        let time = names.slot(expr, &mut rows.node.ops)?;
+        names.note_event_time(expr);
+        let of = format!("{} by {} {text}", rows.origin, self.texts(&[time]));
+        rows.origin = shorten(&of, TEXT_BYTES_MAX);
+        let bounds = ["window_start", "window_end"]
+            .map(|name| self.typed_column(&format!("({of}).{name}"), Type::Timestamp));
+        let programs = if let WindowKind::Hop(_) = kind {
+            let element = self.hidden_column("window");
+            let array = Program::call(all_windows(windows.clone()), time);
+            rows.node.ops.push(Op::Unnest { element, array, keeps_empty: true, number: None });
+            rows.table =
+                Some(Key { slots: [rows.key(), &bounds[..1]].concat(), form: KeyForm::Typed });
+            rows.rank = None;
+            [0, 1].map(|at| Program::call(listed_bound(at), element))
+        } else {
+            [0, 1].map(|at| Program::call(only_bound(windows.clone(), at), time))
+        };
+        rows.node.ops.extend(bounds.into_iter().zip(programs).map(|it| Op::Let(it.0, it.1)));
+        let relation = &mut relations[0];
+        if time != rows.time {
+            let run: Run = Arc::new(|values, _| Ok(Value::from_millis(time_of(values[0])?.0)));
+            rows.time = self.typed_column(&format!("({of})._time"), Type::Timestamp);
+            rows.node.ops.push(Op::Let(rows.time, Program::call(run, time)));
+            relation.items.retain(|(name, _)| name.as_deref() != Some("_time"));
+            relation.time = rows.time;
+        }
+        add_bounds(relation, bounds);
+        Ok(Joined { rows, relations, window: None })
     }
 
     fn window_length(&self, expr: &Expr) -> Result<Length, SqlError> {
@@ -153,6 +199,61 @@ impl<'a> Binder<'a> {
         };
         Err(SqlError::new(expr.span, message, "write offset => INTERVAL '6 hours'"))
     }
+}
+
+fn add_bounds(relation: &mut Relation, [start, end]: [Slot; 2]) {
+    let items = &mut relation.items;
+    items.retain(|(name, _)| !matches!(name.as_deref(), Some("window_start" | "window_end")));
+    items.push((Some("window_start".to_owned()), start));
+    items.push((Some("window_end".to_owned()), end));
+}
+
+fn no_time() -> Failure {
+    Failure::new("its time is NULL")
+}
+
+/// The time of a row. A date or a timestamp without a zone is in UTC.
+fn time_of(value: Value<'_>) -> Result<Timestamp, Failure> {
+    Ok(Timestamp(match value {
+        Value::Null => return Err(no_time()),
+        Value::Date(days) => i64::from(days) * DAY_MS,
+        Value::Local(micros) => micros.div_euclid(1000),
+        _ => value.to_millis()?,
+    }))
+}
+
+/// Computes the start (0) or the end (1) of the tumbling window of a time.
+fn only_bound(windows: TimeWindows, at: usize) -> Run {
+    Arc::new(move |values, _| {
+        let window = windows.windows_at(time_of(values[0])?).next();
+        Ok(window.map_or(Value::Null, |it| Value::from_millis([it.start, it.end][at].0)))
+    })
+}
+
+/// Lists the bounds of the windows of a time. For NULL, only [`listed_bound`] fails, so that `WHERE` can
+/// remove the row.
+fn all_windows(windows: TimeWindows) -> Run {
+    Arc::new(move |values, arena| {
+        if values[0].is_null() {
+            return Ok(Value::Null);
+        }
+        let mut list = arena.writer();
+        list.push('[');
+        for (at, window) in windows.windows_at(time_of(values[0])?).enumerate() {
+            let comma = if at == 0 { "" } else { "," };
+            write!(list, "{comma}[{},{}]", window.start.0, window.end.0);
+        }
+        list.push(']');
+        list.finish().map(Value::Json)
+    })
+}
+
+/// Reads the start (0) or the end (1) from an element of [`all_windows`].
+fn listed_bound(at: usize) -> Run {
+    Arc::new(move |values, arena| {
+        let bound = values[0].elements(arena)?.nth(at).ok_or_else(no_time)??;
+        bound.to_millis().map(Value::from_millis)
+    })
 }
 
 impl std::fmt::Display for Length {

@@ -70,6 +70,7 @@ impl Names<'_, '_> {
         let Some(worker) = call.worker() else { return Ok(None) };
         let span = call.name.span;
         let is_grouped = self.group.is_some();
+        self.binder.require_streams("a worker", span)?;
         check_call(call, &self.binder.calls)?;
         if self.relations.is_empty() {
             return Err(needs_from(span));

@@ -265,10 +265,10 @@ impl<'a> Converter<'a> {
                 };
                 let mut args = vec![*value, self.expr(pattern)?];
                 args.extend(self.all(escape_char.as_deref())?);
-                call(name, span, args).kind
+                Expr::call(name, span, args).kind
             }
             Their::AtTimeZone { time_zone, timestamp: _ } => {
-                call("timezone", span, vec![self.expr(time_zone)?, *value]).kind
+                Expr::call("timezone", span, vec![self.expr(time_zone)?, *value]).kind
             }
             Their::AnyOp { compare_op: their::BinaryOperator::Eq, right, .. }
             | Their::AllOp { compare_op: their::BinaryOperator::NotEq, right, .. } => {
@@ -276,7 +276,7 @@ impl<'a> Converter<'a> {
                     Expr { kind: ExprKind::Array(list), .. } if !list.is_empty() => {
                         ExprKind::In { value, list }
                     }
-                    array => call("any_equal", span, vec![*value, array]).kind,
+                    array => Expr::call("any_equal", span, vec![*value, array]).kind,
                 }
             }
             _ => {
@@ -368,7 +368,7 @@ impl<'a> Converter<'a> {
             }
             _ => return Err(self.lacks("such expression", "use an operator or a function")),
         };
-        Ok(call(name, span, args))
+        Ok(Expr::call(name, span, args))
     }
 
     fn cast(&mut self, kind: &their::CastKind, value: &Their, to: &their::DataType) -> Converted {
@@ -381,7 +381,7 @@ impl<'a> Converter<'a> {
         let is_try = *kind == their::CastKind::TryCast;
         let to = self.type_name(to)?;
         if to.name.text == "regtype" && !is_try {
-            return Ok(call(
+            return Ok(Expr::call(
                 "format_type",
                 span,
                 vec![*value, Expr { kind: ExprKind::Null, span }],
@@ -549,15 +549,15 @@ fn operation(left: Expr, token: &Token, span: Span, right: Expr) -> Expr {
         Token::AtArrow => BinaryOperator::JsonContains,
         Token::ArrowAt => return operation(right, &Token::AtArrow, span, left),
         Token::Tilde | Token::ExclamationMarkTilde => {
-            return call("regexp_like", span, vec![left, right]);
+            return Expr::call("regexp_like", span, vec![left, right]);
         }
         Token::TildeAsterisk | Token::ExclamationMarkTildeAsterisk => {
             let flags = Expr { kind: ExprKind::Text("i".to_owned()), span };
-            return call("regexp_like", span, vec![left, right, flags]);
+            return Expr::call("regexp_like", span, vec![left, right, flags]);
         }
-        _ if is(token, "^@") => return call("starts_with", span, vec![left, right]),
-        _ if is(token, "?|") => return call("jsonb_exists_any", span, vec![left, right]),
-        _ if is(token, "?&") => return call("jsonb_exists_all", span, vec![left, right]),
+        _ if is(token, "^@") => return Expr::call("starts_with", span, vec![left, right]),
+        _ if is(token, "?|") => return Expr::call("jsonb_exists_any", span, vec![left, right]),
+        _ if is(token, "?&") => return Expr::call("jsonb_exists_all", span, vec![left, right]),
         _ => {
             assert!(is(token, "?"), "the dialect gives {token} no precedence");
             BinaryOperator::JsonHas
@@ -578,27 +578,13 @@ fn negate(is_negated: bool, expr: Expr) -> Expr {
     if is_negated { Expr { span: expr.span, kind: ExprKind::Not(Box::new(expr)) } } else { expr }
 }
 
-pub(super) fn call(name: &str, span: Span, args: Vec<Expr>) -> Expr {
-    let name = Name { text: name.to_owned(), span };
-    let call = Call {
-        name,
-        args,
-        is_distinct: false,
-        order_by: Vec::new(),
-        is_within_group: false,
-        filter: None,
-        over: None,
-    };
-    Expr { kind: ExprKind::Call(Box::new(call)), span }
-}
-
 fn identifier(name: &their::Ident) -> Expr {
     let is = |word: &str| name.quote_style.is_none() && name.value.eq_ignore_ascii_case(word);
     match [("current_timestamp", "now"), ("current_date", "current_date")]
         .iter()
         .find(|it| is(it.0))
     {
-        Some((_, function)) => call(function, span_of(name.span), Vec::new()),
+        Some((_, function)) => Expr::call(function, span_of(name.span), Vec::new()),
         None => path(vec![name_of(name)]),
     }
 }

@@ -23,11 +23,13 @@ const HINTS: &[(&str, &str, &str)] = &[
         UNDECLARED,
     ),
     ("create temporary|create temp", "temporary table", "write CREATE TABLE, or a query of WITH"),
+    ("create sink", "CREATE SINK", PIPELINE),
     (
-        "create view|create materialized|create or replace view|create sink",
-        "view or sink",
-        PIPELINE,
+        "create view|create or replace view",
+        "plan of a plain view",
+        "explain a SELECT from the view",
     ),
+    ("create recursive", "recursive view", "write each level as a JOIN"),
     (
         "create topic",
         "CREATE TOPIC",
@@ -46,10 +48,14 @@ const HINTS: &[(&str, &str, &str)] = &[
     ),
     ("update|truncate", "UPDATE or TRUNCATE", BY_KEY),
     ("alter table", "ALTER TABLE", "declare it again with CREATE OR REPLACE TABLE"),
-    ("show create table", "SHOW CREATE TABLE", "DESCRIBE name shows the declaration"),
+    (
+        "alter view|alter materialized",
+        "such ALTER",
+        "write CREATE OR REPLACE with the new definition, or ALTER VIEW name RENAME TO name",
+    ),
     ("alter", "ALTER", "write CREATE OR REPLACE PIPELINE with the new statement"),
     (
-        "drop stream|drop topic|drop view|drop materialized|terminate",
+        "drop stream|drop topic|terminate",
         "such statement",
         "write DROP PIPELINE name, or run `vltava topic delete`",
     ),
@@ -85,7 +91,7 @@ const HINTS: &[(&str, &str, &str)] = &[
     ),
     ("for update|for share|for no key|for key share|lock", "locking", "leave it out"),
     (
-        "vacuum|analyze|reindex|checkpoint|refresh materialized|comment on|call|do|create extension|\
+        "vacuum|analyze|reindex|checkpoint|comment on|call|do|create extension|\
          create sequence|create trigger|create type|create procedure",
         "such statement",
         "docs/reference/sql.md lists all statements",
@@ -145,7 +151,11 @@ const HINTS: &[(&str, &str, &str)] = &[
     ("&&|!", "such operator", "write AND, OR or NOT"),
     ("&|<<|>>|#|@|~", "such operator", "use arithmetic, such as div(flags, 4) % 2"),
     ("`", "quoting with `", "write a name in \" quotes, and a text in ' quotes"),
-    ("[ ]", "type of arrays in this place", "write jsonb, or leave the cast out"),
+    (
+        "[ ]",
+        "type of arrays in this place",
+        "write a plain type with one dimension, such as numeric[]",
+    ),
     (". *", "* in this place", "name the fields, such as address.city"),
     ("{", "literal for objects", "write jsonb_build_object('name', value)"),
 ];

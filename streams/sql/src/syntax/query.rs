@@ -4,7 +4,6 @@ use sqlparser::tokenizer::Token;
 
 use super::cursor::{Cursor, Parsed};
 use super::dialect::parameter_number;
-use super::expression::call;
 use super::tokens::{is, is_bare_alias, is_one_of};
 use crate::ast::{
     Expr, ExprKind, Limit, Query, Relation, RelationKind, Select, SelectItem, SetOperator,
@@ -191,11 +190,11 @@ impl Cursor<'_> {
         let is_last = matches!(self.peek(1), Token::EOF | Token::SemiColon);
         if is_last && (self.sees("current_user") || self.sees("session_user")) {
             let name = Expr { kind: ExprKind::Text("session_authorization".to_owned()), span };
-            let expr = call("current_setting", span, vec![name]);
+            let expr = Expr::call("current_setting", span, vec![name]);
             return Ok(SelectItem::Expr { expr, alias: Some(self.label()?) });
         }
         if is_last && self.sees("current_catalog") {
-            let expr = call("current_database", span, Vec::new());
+            let expr = Expr::call("current_database", span, Vec::new());
             return Ok(SelectItem::Expr { expr, alias: Some(self.label()?) });
         }
         let expr = self.expr()?;
@@ -220,6 +219,11 @@ impl Cursor<'_> {
 fn query_of(select: Select) -> Query {
     let (with, order_by, limit, columns) = Default::default();
     Query { with, selects: vec![select], operator: SetOperator::UnionAll, order_by, limit, columns }
+}
+
+/// The query `SELECT * FROM (query)`.
+pub(crate) fn select_all_of(span: Span, query: Query) -> Query {
+    query_of(select_all(span, Box::new(query)))
 }
 
 /// `SELECT * FROM (query)`

@@ -4,11 +4,15 @@ use sqlparser::tokenizer::Token;
 
 use super::cursor::{Cursor, Parsed};
 use super::tokens::is_one_of;
-use crate::ast::{CreatePipeline, CreateTable, Expr, Name, Statement, Target, TypeName};
+use crate::ast::{
+    CreatePipeline, CreateTable, Expr, MaterializedView, Name, Statement, TableName, Target,
+    TypeName,
+};
 use crate::error::{SqlError, SqlState};
 
 const STATEMENTS: &str = "SELECT, CREATE PIPELINE, DROP PIPELINE, PAUSE PIPELINE, RESUME PIPELINE, EXPLAIN, \
-    INSERT, DELETE, CREATE TABLE, DROP TABLE, SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
+    INSERT, DELETE, CREATE TABLE, DROP TABLE, CREATE [MATERIALIZED] VIEW, DROP [MATERIALIZED] VIEW, \
+    SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
 
 impl Cursor<'_> {
     /// Parses all statements of the text.
@@ -37,9 +41,8 @@ impl Cursor<'_> {
         if self.eat("DROP PIPELINE") {
             let if_exists = self.eat("IF EXISTS");
             Ok(Statement::DropPipeline { name: self.dotted_name()?, if_exists })
-        } else if self.eat("DROP TABLE") {
-            let if_exists = self.eat("IF EXISTS");
-            Ok(Statement::DropTable { name: self.table_name()?, if_exists })
+        } else if let Some(statement) = self.view_statement()? {
+            Ok(statement)
         } else if self.eat("CREATE TABLE") {
             self.create_table(false)
         } else if self.eat("CREATE OR REPLACE TABLE") {
@@ -56,6 +59,11 @@ impl Cursor<'_> {
             self.dotted_name().map(Statement::PausePipeline)
         } else if self.eat("RESUME PIPELINE") {
             self.dotted_name().map(Statement::ResumePipeline)
+        } else if self.eat("FLUSH") {
+            let has_names = !matches!(self.peek(0), Token::EOF | Token::SemiColon);
+            Ok(Statement::Flush(if has_names { self.list(Self::table_name)? } else { Vec::new() }))
+        } else if self.eat("REFRESH MATERIALIZED VIEW") {
+            self.refresh()
         } else if self.eat("INSERT INTO") {
             self.insert()
         } else if self.eat("DELETE FROM") {
@@ -84,6 +92,10 @@ impl Cursor<'_> {
                 emit_changes: self.eat("EMIT CHANGES"),
             });
         }
+        let replaces_view = self.eat("CREATE OR REPLACE MATERIALIZED VIEW");
+        if replaces_view || self.eat("CREATE MATERIALIZED VIEW") {
+            return self.materialized_view(start, replaces_view).map(Statement::CreatePipeline);
+        }
         let or_replace = self.eat("CREATE OR REPLACE PIPELINE");
         if !or_replace && !self.eat("CREATE PIPELINE") {
             return Err(self.unexpected(expected));
@@ -109,8 +121,35 @@ impl Cursor<'_> {
             text,
             words,
             new_syntax,
+            view: None,
         };
         Ok(Statement::CreatePipeline(create))
+    }
+
+    /// Parses what follows `MATERIALIZED VIEW` in the statement that begins at `start`.
+    fn materialized_view(&mut self, start: usize, or_replace: bool) -> Parsed<CreatePipeline> {
+        let if_not_exists = self.eat("IF NOT EXISTS");
+        let table = TableName::from(self.table_name()?.in_public());
+        let columns = self.list_after("(", Self::label)?;
+        if !columns.is_empty() {
+            self.expect(")")?;
+        }
+        let options = self.options()?;
+        self.expect("AS")?;
+        let (query, words) = self.with_words(Self::query)?;
+        let with_no_data = !self.eat("WITH DATA") && self.eat("WITH NO DATA");
+        Ok(CreatePipeline {
+            name: Name { text: table.text.clone(), span: table.span },
+            or_replace,
+            rebuild: or_replace,
+            options,
+            target: Target::Topic(table),
+            query,
+            text: self.text_from(start).to_owned(),
+            words,
+            new_syntax: self.dialect.new_syntax.get(),
+            view: Some(MaterializedView { if_not_exists, columns, with_no_data }),
+        })
     }
 
     fn options(&mut self) -> Parsed<Vec<(Name, Expr)>> {
@@ -123,6 +162,18 @@ impl Cursor<'_> {
             self.expect(")")?;
         }
         Ok(options)
+    }
+
+    fn refresh(&mut self) -> Parsed<Statement> {
+        self.eat("CONCURRENTLY");
+        let name = self.table_name()?;
+        if self.sees("WITH NO DATA") {
+            let help = "leave out WITH NO DATA, or drop the view";
+            return Err(SqlError::new(self.span(), "a materialized view cannot be emptied", help)
+                .with_state(SqlState::FeatureNotSupported));
+        }
+        self.eat("WITH DATA");
+        Ok(Statement::Refresh(name))
     }
 
     fn create_index(&mut self) -> Parsed<Statement> {
@@ -178,6 +229,9 @@ impl Cursor<'_> {
             }
             if !self.eat("WITHOUT TIME ZONE") && self.eat("WITH TIME ZONE") {
                 name.text.push_str("tz");
+            }
+            if self.eat("[ ]") {
+                name.text.push_str("[]");
             }
             table.columns.push((column.clone(), TypeName { name, args }));
             let is_required = self.eat("NOT NULL");

@@ -77,7 +77,7 @@ fn expressions_have_postgresqls_precedence_and_exact_spans() {
 fn errors_underline_the_word_and_say_what_to_write() {
     for (text, at, help) in [
         ("CREATE STREAM s (a INT)", "CREATE", "not declared"),
-        ("CREATE MATERIALIZED VIEW v AS SELECT 1", "CREATE", "CREATE PIPELINE"),
+        ("CREATE SINK v AS SELECT 1", "CREATE", "CREATE PIPELINE"),
         ("CREATE PIPELINE p AS SELECT * FROM t", "SELECT", "INSERT INTO"),
         ("CREATE PIPELINE p AS INSERT INTO u (a) SELECT 1", "(", "with AS"),
         ("CREATE PIPELINE p AS INSERT INTO u SELECT * FROM t EMIT CHANGES", "EMIT", "needs none"),
@@ -99,7 +99,7 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("SELECT a, from FROM t", "from", "\"from\""),
         ("DESCRIBE PIPELINE p", "DESCRIBE", "vltava pipeline describe"),
         ("ALTER TABLE t ADD x int", "ALTER", "CREATE OR REPLACE TABLE"),
-        ("SHOW CREATE TABLE t", "SHOW", "DESCRIBE name"),
+        ("ALTER VIEW v OWNER TO u", "ALTER", "RENAME TO"),
         ("SHOW CREATE PIPELINE p", "SHOW", "vltava pipeline describe"),
         ("DESCRIBE TABLE t", "DESCRIBE", "topic alone"),
         ("SELECT end FROM t", "end", "\"end\""),
@@ -114,7 +114,7 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("SELECT CAST(a int)", "int", "AS"),
         ("SELECT CASE WHEN a THEN b FROM t", "FROM", "END"),
         ("SELECT lower(a FROM t", "FROM", ")"),
-        ("SELECT a::int[]", "[", "jsonb"),
+        ("SELECT a::numeric(5, 2)[]", "[", "numeric[]"),
         ("SELECT a > ANY(b)", ">", "= ANY"),
         ("SELECT sum(a) FILTER (b)", "FILTER", "semicolon"),
         ("SELECT sum(a) OVER (ORDER BY b GROUPS 1 PRECEDING)", "GROUPS", "ROWS or RANGE"),

@@ -162,9 +162,8 @@ fn normalize(before: &[TokenWithSpan], rest: &[TokenWithSpan]) -> Result<(Token,
                 Some(name) => (name.to_owned(), name.split(' ').count()),
                 None => (word.value.clone(), 1),
             };
-            // Only a parameter can be cast to an array type.
-            if let [.., operand, cast] = before
-                && matches!(operand.token, Token::Placeholder(_))
+            // Elsewhere, the brackets are an index or belong to a declaration.
+            if let [.., cast] = before
                 && is_one_of(&cast.token, ":: as")
                 && starts_with(rest[count..].iter(), "[ ]")
             {

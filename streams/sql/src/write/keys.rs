@@ -2,8 +2,9 @@
 
 use std::slice::from_ref;
 
-use super::target::TargetColumn;
-use crate::ast::{BinaryOperator, Delete, Expr, ExprKind};
+use super::target::{Target, TargetColumn};
+use crate::ast::{BinaryOperator, Delete, Expr, ExprKind, Name};
+use crate::column::ColumnType;
 use crate::expr::CastType;
 use crate::value::{Arena, Failure, Value};
 
@@ -26,6 +27,12 @@ impl Choices<'_> {
         if !self.is_array {
             return Ok(equal_in(column, item, arena)?.into_iter().collect());
         }
+        let item = match (item, column.cast) {
+            (Value::Text(_), Some(cast)) if cast.is_typed => {
+                ColumnType::Text.array().cast().apply(item, false, arena)?
+            }
+            _ => item,
+        };
         let mut values = Vec::new();
         for element in item.elements(arena)? {
             arena.charge(2 * size_of::<Value<'_>>())?;
@@ -39,17 +46,25 @@ impl Choices<'_> {
 /// condition lacks one of those columns, or tests anything else.
 pub(super) fn alternatives<'s>(
     delete: &'s Delete,
-    key: &[String],
+    Target { key, columns, rules, .. }: &Target,
 ) -> Option<Vec<Vec<Choices<'s>>>> {
     let table = delete.alias.as_ref().map_or(&delete.table.text, |alias| &alias.text);
     let position = |expr: &Expr| {
         let ExprKind::Path(path) = &expr.kind else { return None };
         let (column, of) = path.split_last()?;
         // `public.t` is also named `t`.
-        if !of.iter().rev().map(|it| it.text.as_str()).eq(table.rsplit('.').take(of.len())) {
+        let means = |name: &Name, text: &str| {
+            name.text == text || rules.ignores_case && name.respelled([text].into_iter()).is_some()
+        };
+        let parts = table.rsplit('.');
+        if parts.clone().count() < of.len()
+            || !of.iter().rev().zip(parts).all(|(it, part)| means(it, part))
+        {
             return None;
         }
-        key.iter().position(|name| *name == column.text)
+        let exact = key.iter().position(|name| *name == column.text);
+        let is_other = columns.iter().any(|it| it.name == column.text);
+        exact.or_else(|| key.iter().position(|name| !is_other && means(column, name)))
     };
     let filter = delete.filter.as_ref()?;
     let operands = if let ExprKind::Or(all) = &filter.kind { &all[..] } else { from_ref(filter) };
@@ -86,18 +101,23 @@ fn equal_in<'a>(
     value: Value<'a>,
     arena: &'a Arena,
 ) -> Result<Option<Value<'a>>, Failure> {
-    let to = match (column.cast, value) {
+    let mut to = match (column.cast, value) {
         (_, Value::Null) => return Ok(None),
         (None, _) => return Ok(Some(value)),
-        (Some(CastType::Decimal(_)), _) => CastType::Decimal(None),
         (Some(to), _) => to,
     };
+    if let CastType::Decimal(digits) = &mut to.to {
+        *digits = None;
+    }
     if let Value::Text(_) = value {
-        return Ok(Some(to.cast(value, false, arena)?).filter(|it| !it.is_null()));
+        return Ok(Some(to.apply(value, false, arena)?).filter(|it| !it.is_null()));
     }
     // A number that is out of range equals no value.
-    let is_try = matches!((to, value), (CastType::Integer(_), Value::Number(_)));
-    let cast = to.cast(value, is_try, arena)?;
+    let is_try = matches!((to.to, value), (CastType::Integer(_), Value::Number(_)));
+    let cast = to.apply(value, is_try, arena)?;
+    if let (true, Some(own), Some(other)) = (to.is_typed, cast.micros(), value.micros()) {
+        return Ok((own == other).then_some(cast));
+    }
     Ok((cast.equals(value, arena)? == Some(true)).then_some(cast))
 }
 

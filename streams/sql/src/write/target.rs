@@ -6,11 +6,12 @@ use vltava_streams::Encoder;
 use crate::ast::{Name, TableName};
 use crate::catalog::Catalog;
 use crate::column::ColumnType;
-use crate::declaration::{Declaration, cast_to};
+use crate::declaration::{ANY, Declaration};
 use crate::error::{SqlError, SqlState};
-use crate::expr::CastType;
+use crate::expr::{Cast, CastType};
 use crate::lower::{limit_key, topic_key};
-use crate::pg_catalog::names::without_schema;
+use crate::pg_catalog::names::existing_name;
+use crate::rules::Rules;
 use crate::value::{Arena, Failure, RowWriter, Value};
 
 pub(super) const KEY: &str = "_key";
@@ -22,7 +23,7 @@ pub(super) struct TargetColumn {
     /// The type of a parameter in its place.
     pub(super) ty: ColumnType,
     /// `None` if values are written as they are.
-    pub(super) cast: Option<CastType>,
+    pub(super) cast: Option<Cast>,
 }
 
 #[derive(Debug)]
@@ -41,11 +42,13 @@ pub(super) struct Target {
     pub(super) key_bytes: Option<usize>,
     pub(super) key_encoder: Option<Encoder>,
     value_encoder: Option<Encoder>,
+    pub(super) rules: Rules,
 }
 
 impl Target {
     pub(super) fn new(name: &TableName, catalog: &dyn Catalog) -> Result<Self, SqlError> {
-        let Name { text, span } = &without_schema(name, catalog)?;
+        let Name { text, span } = &existing_name(name, catalog)?;
+        let rules = Rules::of_query(catalog);
         let invalid = |reason| SqlError::new(*span, reason, "DROP TABLE removes a declaration");
         let declared = catalog.declaration(text).map_err(invalid)?;
         let is_declared = declared.is_some();
@@ -74,23 +77,26 @@ impl Target {
         let (key_encoder, value_encoder) = (encoder("key")?, encoder("value")?);
         let mut columns = Vec::new();
         for (name, declared) in &table.columns {
-            let to = cast_to(declared);
+            let to = table.cast_to(declared);
             let ty = ColumnType::named(&to).unwrap_or(ColumnType::Text);
-            columns.push(TargetColumn {
-                name: name.clone(),
-                ty,
-                cast: Some(CastType::named(&to)?),
-            });
+            let mut cast = (to.name.text != ANY).then(|| Cast::named(&to)).transpose()?;
+            if let Some(cast) = &mut cast {
+                cast.is_typed = rules.has_typed_values;
+            }
+            columns.push(TargetColumn { name: name.clone(), ty, cast });
         }
         if columns.is_empty() {
             let fields = value_encoder.as_ref().and_then(Encoder::columns).unwrap_or_default();
-            columns.extend(fields.iter().map(|field| TargetColumn {
-                name: field.name.clone(),
-                ty: ColumnType::of_schema(&field.ty),
-                cast: cast_for_schema(
-                    &field.ty,
-                    key_encoder.is_none() && table.primary_key.contains(&field.name),
-                ),
+            columns.extend(fields.iter().map(|field| {
+                TargetColumn {
+                    name: field.name.clone(),
+                    ty: ColumnType::of_schema(&field.ty),
+                    cast: cast_for_schema(
+                        &field.ty,
+                        key_encoder.is_none() && table.primary_key.contains(&field.name),
+                    )
+                    .map(Cast::from),
+                }
             }));
         }
         let key_bytes = table.decoding().and_then(|it| it.key_bytes);
@@ -104,7 +110,8 @@ impl Target {
             key = fields.iter().map(|it| it.name.clone()).collect();
         }
         let topic = table.topic;
-        let is_table = is_declared || info.is_table;
+        let is_compacted = rules.reads_compacted_as_table && catalog.is_compacted(&topic);
+        let is_table = is_declared || info.is_table || is_compacted;
         let is_plain = is_table && key_encoder.is_none() && key_bytes.is_none();
         let indexed = catalog.index(&topic).filter(|it| is_plain && *it != key).unwrap_or_default();
         let required = key.iter().filter(|_| is_table).cloned().chain(table.not_null).collect();
@@ -118,10 +125,14 @@ impl Target {
             key_bytes,
             key_encoder,
             value_encoder,
+            rules,
         })
     }
 
-    pub(super) fn column(&self, Name { text, span }: &Name) -> Result<TargetColumn, SqlError> {
+    pub(super) fn column(&self, name: &Name) -> Result<TargetColumn, SqlError> {
+        let other = name.respelled(self.columns.iter().map(|it| it.name.as_str()));
+        let Name { text, span } =
+            other.as_ref().filter(|_| self.rules.ignores_case).unwrap_or(name);
         let column = |ty| Ok(TargetColumn { name: text.clone(), ty, cast: None });
         let (message, state) = match text.as_str() {
             KEY if self.key == [KEY] => return column(ColumnType::Text),
@@ -180,7 +191,7 @@ impl Target {
                 return Ok(None);
             }
             let cast = self.columns.iter().find(|it| it.name == *name).and_then(|it| it.cast);
-            values.push(cast.map_or(Ok(value), |to| to.cast(value, false, arena))?);
+            values.push(cast.map_or(Ok(value), |to| to.apply(value, false, arena))?);
         }
         self.encode_key(&values, arena)
     }

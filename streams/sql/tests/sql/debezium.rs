@@ -111,7 +111,7 @@ fn join_follows_updates_deletions_changed_keys_and_a_new_column() {
         FROM customers c LEFT JOIN orders o ON customer = c.id GROUP BY 1, 2, 3, 4 ORDER BY 1";
     let expected = [
         r#"{"id":"1","name":"Adéla","tier":"gold","credit":null,"spent":10000000012.49,"last":"[\"2024-03-02\",1]"}"#,
-        r#"{"id":"2","name":"Božena","tier":null,"credit":2.5,"spent":-1.29,"last":"[\"1969-12-31\",128]"}"#,
+        r#"{"id":"2","name":"Božena","tier":null,"credit":2.500,"spent":-1.29,"last":"[\"1969-12-31\",128]"}"#,
         r#"{"id":"4","name":"Cyril","tier":"basic","credit":null,"spent":null,"last":null}"#,
     ];
     for format in FORMATS {

@@ -3,10 +3,10 @@
 //! An example is a block of SQL whose comments give its input and its result:
 //!
 //! ```text
-//! -- topic totals [partitions=3] [table]
+//! -- topic totals [partitions=3] [table] [compacted]
 //! -- schema orders-value avro|protobuf|json TEXT            encodes the records after it
 //! -- in orders [key=c1] [time=2024-01-01T10:00:00Z] [partition=1] [header.x=y] {"id":1}
-//! -- dialect 1                                              only for this block
+//! -- dialect 1|3                                            only for this block
 //! SELECT …;
 //! -- out [topic] [key=…] [time=…] [header.x=y] {"id":1}     each row; of a table, the final ones
 //! -- change …                                               instead: each record, in order
@@ -107,17 +107,20 @@ fn comments<'a>(text: &'a str, word: &str) -> Vec<&'a str> {
 
 fn load(cluster: &mut Cluster, text: &str) {
     cluster.has_first_dialect = comments(text, "dialect") == ["1"];
+    cluster.has_third_dialect = comments(text, "dialect") == ["3"];
     // A declaration lasts for the rest of its page.
     for statement in parse(text).unwrap_or_default() {
         if let Statement::CreateTable(create) = statement
-            && let Ok(table) = Declaration::new(&create)
+            && let Ok(table) = Declaration::in_dialect(&create, cluster)
         {
             cluster.declare(&table.to_string());
         }
     }
     for line in comments(text, "topic") {
         let mut words = line.split(' ');
-        let topic = cluster.create(words.next().unwrap());
+        let name = words.next().unwrap();
+        cluster.compacted.extend(line.ends_with(" compacted").then(|| name.to_owned()));
+        let topic = cluster.create(name);
         for word in words {
             match word.strip_prefix("partitions=") {
                 Some(count) => topic.partitions = count.parse().unwrap(),

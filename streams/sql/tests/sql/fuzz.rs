@@ -38,7 +38,7 @@ fn on_small_stack(test: fn()) {
     std::thread::Builder::new().stack_size(2 << 20).spawn(test).unwrap().join().unwrap();
 }
 
-fn cases(default: u64) -> u64 {
+pub(crate) fn cases(default: u64) -> u64 {
     default * std::env::var("VLTAVA_TEST_SCALE").map_or(1, |scale| scale.parse().unwrap())
 }
 

@@ -38,8 +38,9 @@ fn plan(cluster: &Cluster, case: &str, choice: usize) -> Result<Option<Plan>, Sq
 
 /// Checks a case, and adds its hint to `seen`.
 fn follow(line: &str, seen: &mut Vec<String>) -> Result<(), String> {
-    let cluster = cluster(line.starts_with("1: "));
-    let line = line.trim_start_matches("1: ");
+    let has_third_dialect = line.starts_with("3: ");
+    let cluster = Cluster { has_third_dialect, ..cluster(line.starts_with("1: ")) };
+    let line = line.trim_start_matches("1: ").trim_start_matches("3: ");
     let first = line.split(['→', '»']).nth(1).unwrap();
     let (case, hint) = line.split_once(" -- ").unwrap_or((line, first));
     let error = plan(&cluster, case, 0).err().ok_or("it needs no hint")?;

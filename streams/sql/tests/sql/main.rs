@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used)]
 
 mod answers;
+mod chains;
 mod copies;
 mod debezium;
 mod dialects;
+mod distinct;
 mod edges;
 mod examples;
 mod fields;
@@ -15,6 +17,7 @@ mod hints;
 mod keys;
 mod lookups;
 mod lost;
+mod materialized;
 mod names;
 mod nanoseconds;
 mod operators;
@@ -29,10 +32,13 @@ mod samples;
 mod scans;
 mod schemas;
 mod since;
+mod spellings;
 mod spill;
 mod support;
 mod syntax;
 mod tables;
+mod types;
+mod views;
 mod warnings;
 mod workers;
 mod writes;

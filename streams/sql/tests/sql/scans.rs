@@ -314,7 +314,7 @@ fn scan_borrows_the_memory_for_a_large_compressed_batch() {
         match log.complete(run, 1) {
             Ok(it) => assert!(is_lent && values(&it.answer) == [r#"{"n":60}"#]),
             Err(error) => {
-                assert!(!is_lent && error == RunError::Repeat(Fallback::Serial), "{error}")
+                assert!(!is_lent && error == RunError::Repeat(Fallback::Serial), "{error}");
             }
         }
     }

@@ -11,12 +11,14 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Header;
 use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{MessageId, Schema, SchemaType};
+use vltava_sql::View;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{
     Answer, Describer, Interleaving, Limits, Mode, Run, RunError, Sampler, Step,
 };
 use vltava_sql::{
-    Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
+    Catalog, Choices, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin,
+    TopicInfo, TopicSize,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::testing::TestRecord;
@@ -40,8 +42,14 @@ pub(crate) struct Cluster {
     pub(crate) tables: Vec<Declaration>,
     /// The topics with an index, and its columns with commas between them.
     pub(crate) indexes: Vec<(&'static str, &'static str)>,
+    /// The topics that have another size than their records, or an unknown one.
+    pub(crate) sizes: BTreeMap<&'static str, Option<TopicSize>>,
+    pub(crate) choices: Option<Choices>,
+    pub(crate) compacted: Vec<String>,
+    pub(crate) views: BTreeMap<String, View>,
     pub(crate) is_stored: bool,
     pub(crate) has_first_dialect: bool,
+    pub(crate) has_third_dialect: bool,
 }
 
 /// A database to which nothing connects.
@@ -58,6 +66,10 @@ impl Catalog for Cluster {
         self.topics.get(name).copied()
     }
 
+    fn is_compacted(&self, topic: &str) -> bool {
+        self.compacted.iter().any(|it| it == topic)
+    }
+
     fn may_read(&self, _: &str) -> bool {
         true
     }
@@ -72,6 +84,14 @@ impl Catalog for Cluster {
 
     fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
         Ok(self.tables.iter().rfind(|it| it.name == name || it.topic == name).cloned())
+    }
+
+    fn view(&self, name: &str) -> Result<Option<View>, SqlError> {
+        Ok(self.views.get(name).cloned())
+    }
+
+    fn view_names(&self) -> Vec<String> {
+        self.views.keys().cloned().collect()
     }
 
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
@@ -95,13 +115,23 @@ impl Catalog for Cluster {
         Some(describer.shape())
     }
 
+    fn size(&self, topic: &str) -> Option<TopicSize> {
+        let records = self.records.iter().filter(|it| it.0 == topic).count() as u64;
+        self.sizes.get(topic).copied().unwrap_or(Some(TopicSize { records, bytes: 0 }))
+    }
+
+    fn choices(&self) -> Option<Choices> {
+        self.choices.clone()
+    }
+
     fn index(&self, topic: &str) -> Option<Vec<String>> {
         let (_, columns) = self.indexes.iter().find(|it| it.0 == topic)?;
         Some(columns.split(',').map(str::to_owned).collect())
     }
 
     fn origin(&self) -> StatementOrigin {
-        let dialect = if self.has_first_dialect { 1 } else { 2 };
+        let dialect =
+            if self.has_first_dialect { 1 } else { 2 + u16::from(self.has_third_dialect) };
         StatementOrigin { dialect, is_stored: self.is_stored, ..StatementOrigin::NEW }
     }
 
@@ -175,7 +205,7 @@ impl Cluster {
             Statement::Select { query, emit_changes } => {
                 Plan::of_query(query, *emit_changes, NOW, self).map(Some)
             }
-            Statement::CreateTable(create) => Declaration::new(create).map(|_| None),
+            Statement::CreateTable(create) => Declaration::in_dialect(create, self).map(|_| None),
             Statement::Explain(statement) => self.plan(statement),
             _ => Ok(None),
         }

@@ -141,3 +141,57 @@ fn other_key_than_that_of_the_target_gets_a_warning() {
         assert_eq!(found.concat().matches("primary key (name)").count(), count, "{rest}");
     }
 }
+
+#[test]
+fn pipeline_that_groups_a_lookup_gets_a_warning() {
+    let mut cluster = cluster();
+    let joined = "t JOIN TABLE(u) u ON t.airport = u._key";
+    let subquery = "t WHERE airport IN (SELECT _key FROM TABLE(u))";
+    for (query, count) in [
+        (format!("SELECT name, count(*) FROM {joined} GROUP BY name"), 1),
+        (format!("SELECT count(*) FROM {subquery}"), 1),
+        (format!("SELECT median(fahrenheit) FROM {joined}"), 1),
+        (format!("SELECT name FROM {joined}"), 0),
+        (
+            format!(
+                "SELECT count(*) FROM TUMBLE((SELECT name FROM {joined}), _time, '1 day') GROUP BY window_end"
+            ),
+            0,
+        ),
+        ("SELECT count(*) FROM TABLE(t) t JOIN TABLE(u) u ON t.airport = u._key".to_owned(), 0),
+    ] {
+        for (has_third_dialect, end) in
+            [(false, "which needs dialect 3"), (true, "MATERIALIZED VIEW")]
+        {
+            cluster.has_third_dialect = has_third_dialect;
+            let mut found =
+                warnings(&cluster, &format!("CREATE PIPELINE p AS INSERT INTO o {query}"));
+            found.retain(|it| it.contains("looks up u once") && it.ends_with(end));
+            assert_eq!(found.len(), count, "{query}");
+        }
+    }
+}
+
+#[test]
+fn compacted_topic_that_is_read_as_a_stream_gets_a_warning() {
+    let mut cluster = cluster();
+    cluster.compacted.push("u".to_owned());
+    let count = |cluster: &Cluster, text: &str| {
+        warnings(cluster, text)
+            .iter()
+            .filter(|it| it.contains("write TABLE(u) for its rows"))
+            .count()
+    };
+    let pipeline = "CREATE PIPELINE p AS INSERT INTO o SELECT count(*) FROM u";
+    for text in ["SELECT name FROM u UNION ALL SELECT name FROM u", pipeline] {
+        assert_eq!(count(&cluster, text), 1, "{text}");
+        assert_eq!(
+            count(&Cluster { has_third_dialect: true, ..cluster.clone() }, text),
+            0,
+            "{text}"
+        );
+    }
+    for input in ["TABLE(u)", "CHANGES(u)", "t"] {
+        assert_eq!(count(&cluster, &format!("SELECT count(*) FROM {input}")), 0, "{input}");
+    }
+}

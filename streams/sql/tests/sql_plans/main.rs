@@ -93,7 +93,7 @@ fn describe(plan: &Plan) -> String {
     for read in &plan.reads {
         lines.push(format!("reads {:?}", (&read.topic, read.is_table, read.is_read_first)));
     }
-    let Writes { topic, worker, prefix, is_table, errors, late, others } = &plan.writes;
+    let Writes { topic, worker, prefix, is_table, is_view: _, errors, late, others } = &plan.writes;
     lines.push(format!("writes {:?}", (topic, worker, prefix, is_table, errors, late, others)));
     lines.push(format!("result {:?}", (&plan.columns, &plan.expressions, &plan.origin)));
     let workers: Vec<_> = plan.workers().collect();

@@ -26,6 +26,11 @@ pub(super) struct DeletedTopics {
 }
 
 impl DeletedTopics {
+    /// Whether the task may still have to remove the rows of a deleted topic.
+    pub(super) fn is_unsure(&self, cx: &Execution) -> bool {
+        self.asked.is_some() || !unknown_topics(cx).is_empty()
+    }
+
     /// Tells the task about deleted topics. The task continues while it waits for metadata.
     pub(super) fn check(&mut self, cx: &mut Execution, waker: &Waker) -> Result<(), Pause> {
         if self.asked.is_none() {

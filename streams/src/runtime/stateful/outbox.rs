@@ -150,6 +150,11 @@ impl Outbox {
         self.delivery.oldest_entry().is_none_or(|oldest| *end <= oldest).then_some(reached)
     }
 
+    /// The end of the last committed entry of this leadership.
+    pub(super) fn committed_end(&self) -> Option<Offset> {
+        self.committed.back().or(self.committable.as_ref()).map(|(end, _)| *end)
+    }
+
     /// Whether a task that ends need not wait for any output.
     pub(super) fn is_drained(&self) -> bool {
         self.delivery.bytes() == 0 || self.is_held_back

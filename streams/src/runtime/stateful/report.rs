@@ -90,7 +90,7 @@ impl StatefulExecutor {
                 let reason = if is_known { WaitReason::Capacity } else { WaitReason::Unreadable };
                 causes.push(Cause::new(reason, &first.tp, 0));
             }
-            causes.extend(self.time.writers.slowest(&mut self.cx));
+            causes.extend(self.time.slowest_writer(&mut self.cx));
         }
         // The first input stands for the task.
         for (at, status) in self.cx.inputs.statuses().enumerate() {

@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 
 use vltava_protocol::ids::{Timestamp, TopicPartition};
 
+use super::caught_up::CaughtUp;
 use super::execution::Execution;
 use super::writers::{Writers, is_unsure_of_writers};
 use crate::bugs::{Bug, planted};
-use crate::repartition::{WatermarkSchedule, is_weighted};
+use crate::repartition::{Progress, WatermarkSchedule, is_weighted};
 use crate::runtime::silence::{Silence, TICK};
+use crate::runtime::waits::Cause;
 use crate::state::changelog;
 use crate::state::store::StoreId;
 use crate::task::StreamTask;
@@ -26,6 +28,7 @@ pub(super) struct Timekeeper {
     /// Set while the inputs are silent and a timer waits for time to pass.
     silence: Option<Silence>,
     watermarks: WatermarkSchedule,
+    caught_up: CaughtUp,
     /// The task time in the last entry.
     written_time: Timestamp,
     /// All timers before this time have run, and that is committed.
@@ -40,6 +43,7 @@ impl Timekeeper {
             writers: Writers::default(),
             silence: None,
             watermarks: WatermarkSchedule::new(),
+            caught_up: CaughtUp::default(),
             written_time: Timestamp::NONE,
             fired_before: Timestamp::NONE,
             began: Timestamp::NONE,
@@ -57,6 +61,7 @@ impl Timekeeper {
         self.writers.update(cx);
         self.silence = None;
         self.watermarks = WatermarkSchedule::new();
+        self.caught_up = CaughtUp::default();
         self.began = cx.pipeline.access().now();
     }
 
@@ -79,6 +84,11 @@ impl Timekeeper {
             self.watermarks.on_read();
         }
         let (to_all, progress) = self.watermarks.on_write(partitions, time, progress, cx.now);
+        if to_all && partitions > 0 {
+            self.caught_up.advance(cx);
+        }
+        // The schedule does not see this time. It always changes, so the task would never become silent.
+        let progress = Progress { caught_up: self.caught_up.time, ..progress };
         if cx.task.write_watermarks(to_all, &progress) && !to_all {
             self.watermarks.on_some();
         }
@@ -171,6 +181,17 @@ impl Timekeeper {
         cx.has_changes |= unwritten > TIME_UNWRITTEN_MS && unwritten > left_ms / 4;
         let next = silence.next_check(left_ms.unsigned_abs());
         (false, Some(next_watermark.map_or(next, |watermark| watermark.min(next))))
+    }
+
+    /// The writer that holds back a timer, or the table for which the other inputs wait.
+    pub(super) fn slowest_writer(&self, cx: &mut Execution) -> Option<Cause> {
+        if !cx.inputs.awaits_tables() {
+            cx.task.next_due()?;
+            return self.writers.slowest(cx, |_| true);
+        }
+        let unread = cx.inputs.tables().filter(|it| !cx.task.have_writers_passed(it, self.began));
+        let unread: Vec<_> = unread.cloned().collect();
+        self.writers.slowest(cx, |input| unread.contains(input))
     }
 
     pub(super) fn fired_before(&self) -> Timestamp {

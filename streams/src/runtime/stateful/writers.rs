@@ -164,15 +164,16 @@ impl Writers {
         cx.task.apply_watermarks();
     }
 
-    /// The writer that holds back time while a timer or a join with a global table waits for it.
-    pub(super) fn slowest(&self, cx: &mut Execution) -> Option<Cause> {
-        if cx.task.next_due().is_none() && !cx.inputs.awaits_tables() {
-            return None;
-        }
+    /// The writer that holds back time in the first input that `is_awaited`.
+    pub(super) fn slowest(
+        &self,
+        cx: &mut Execution,
+        is_awaited: impl Fn(&TopicPartition) -> bool,
+    ) -> Option<Cause> {
         let (inputs, rows) = cx.task.repartition_inputs();
         let mut inputs = inputs.iter().zip(&self.sources).zip(&self.upstream);
         inputs.find_map(|((input, tasks), upstream)| {
-            let (task, read) = input.slowest_writer(rows)?;
+            let (task, read) = input.slowest_writer(rows).filter(|_| is_awaited(&input.source))?;
             let topic = topics_before(&cx.pipeline, &input.source.topic).first()?;
             let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
             let upstream = upstream.iter().map(|(source, _)| source);

@@ -11,6 +11,8 @@ use std::sync::Arc;
 use crate::buffer::Buffer;
 use crate::operator_kind::OperatorKind;
 use crate::record::RawRecord;
+use crate::state::changelog::number_in;
+use crate::state::store::StoreId;
 use crate::task::processor::{Fault, FaultCause, Meter, ProcessorId, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::resources::outputs::{OutputId, RECORD_BYTES_MAX};
@@ -87,6 +89,8 @@ pub(crate) struct Failures {
     pub(crate) seal: Option<Seal>,
     /// See [`Limits::task_state_bytes`](crate::Limits::task_state_bytes).
     pub(crate) state_bytes_max: Option<usize>,
+    /// In a materialized view, the store with the count of failing rows, which includes failed records.
+    pub(crate) counted_in: Option<StoreId>,
     /// In a query, the bytes of memory that are left for the rows that are made from the current record.
     pub(crate) emitter_memory_max: Option<usize>,
     /// In a query, the bytes of memory that the state may reach in this turn.
@@ -211,10 +215,27 @@ impl Resources {
     /// Rolls back what was written for a record, counts it, and writes its dead letter.
     pub(crate) fn fail(&mut self, record: &RawRecord<'_>, node: ProcessorId, reason: &str) {
         self.roll_back();
+        self.count_failed_record(1);
         self.trace.note_failed(node.0, reason);
         self.failures.count(node);
         if let Policy::DeadLetter(output) = self.failures.policy {
             self.write_dead_letter(output, record, (node, OperatorKind::DeadLetters), reason);
+        }
+    }
+
+    /// Adds to the count of failing rows in this store.
+    pub(crate) fn add_failing(&mut self, store: StoreId, weight: i64) {
+        let row = self.state.row_mut(store, b"");
+        // It wraps, so that the retractions always bring it back to 0.
+        let count = row.get().map_or(0, number_in).wrapping_add(weight);
+        row.set((count != 0).then_some(&count.to_be_bytes()[..]));
+    }
+
+    /// In a materialized view, counts a record as a failing row. No rollback undoes that.
+    pub(crate) fn count_failed_record(&mut self, weight: i64) {
+        if let Some(store) = self.failures.counted_in {
+            self.add_failing(store, weight);
+            self.state.begin_record();
         }
     }
 

@@ -107,6 +107,67 @@ fn records_wait_until_the_global_table_is_loaded() {
     }
 }
 
+/// Looks up each visit in the number of people of its city. That table passes through two repartition topics.
+fn visits_with_people() -> Topology {
+    let topology = Topology::new("t");
+    let text = (utf8(), utf8());
+    let people = topology
+        .stream("people", text)
+        .peek(|person| {
+            // Such records take longer than a step, so their task sends watermarks between them.
+            if person.value == "brno" {
+                std::thread::sleep(Duration::from_millis(3));
+            }
+        })
+        .group_by("by-city", utf8(), |person, key| key.text(person.value))
+        .count("counts")
+        .map_values(utf8(), |count, out| write!(out, "{}", count.value))
+        .group_by("by-name", utf8(), |count, key| key.text(&count.key.to_uppercase()))
+        .into_table("cities")
+        .read_first();
+    topology
+        .stream("visits", text)
+        .group_by("a-visit", utf8(), |visit, key| key.text(visit.value))
+        .left_join(&people, utf8(), |_, count, out| out.text(count.unwrap_or("nobody")))
+        .to("out");
+    topology
+}
+
+/// The table's tasks never become idle, and their time stays in 1970. One of them is held back at first,
+/// while the other one keeps reading new records.
+#[test]
+fn stream_waits_only_for_the_records_that_a_busy_table_had_at_the_start() {
+    let log = MemoryLog::new(&[("visits", 2), ("people", 2), ("out", 1)]);
+    let person = |partition, city| {
+        log.append_batch(Timestamp(1), "people", partition, &[(Some("p"), Some(city))]);
+    };
+    (0..300).for_each(|_| person(0, "brno"));
+    log.set("visits", "v", Some("BRNO"));
+    log.withhold("people", 300);
+    // The stream's own writers are busy too, but it does not wait for them.
+    let write = || {
+        person(1, "cheb");
+        log.set("visits", "w", Some("NOWHERE"));
+    };
+    let runtime = runtime();
+    let pipeline = start(visits_with_people(), &log, &runtime);
+    let mut waits = None;
+    until("the wait is reported", || {
+        write();
+        let mut tasks = pipeline.status().tasks.into_iter();
+        waits = tasks.find(|task| task.topic.ends_with("a-visit")).and_then(|task| task.waits);
+        waits.is_some()
+    });
+    assert_eq!(waits.unwrap().topic, "people");
+    assert_eq!(log.values("out"), [""; 0]);
+    log.withhold("people", 0);
+    until("the visit is joined", || {
+        write();
+        log.table("out").contains_key("BRNO")
+    });
+    assert_eq!(log.table("out")["BRNO"], "300");
+}
+
 /// An outbox writes a customer and the first order with the same timestamp, and the order must find the
 /// customer. The result must not depend on the alphabetical order of the topics.
 #[test]

@@ -47,6 +47,8 @@ enum PeerApi {
     AbortTransaction = 47,
     ConsoleLogBounds = 48,
     ReportReplicas = 50,
+    AwaitStable = 68,
+    ReachOffsets = 69,
 }
 
 /// Connects to a node as `from`, and sends a request if the connection is for requests.
@@ -189,7 +191,15 @@ fn extreme_requests() -> Vec<(PeerApi, Value)> {
         json!(["\0", { "node": "", "kind": kind, "output": output }])
     };
     let span = json!({ "start_ms": i64::MAX, "step_ms": 10_000, "points": u64::MAX });
+    let (topic, statement) =
+        ("AAAAAAAAAAAAAAAAAAAAAQ", json!({ "name": "", "revision": i64::MIN }));
+    let task = json!({ "statement": statement, "partition": -1, "ends": [[topic, i64::MAX]] });
     vec![
+        (
+            PeerApi::AwaitStable,
+            json!({ "ends": [[[topic, -1], i64::MAX], [[topic, 0], i64::MIN]] }),
+        ),
+        (PeerApi::ReachOffsets, json!({ "tasks": [task], "hold_ms": u32::MAX })),
         (PeerApi::ConsolePipelines, json!({ "name": "x".repeat(100_000) })),
         (PeerApi::ConsoleOutputs, json!([effect("written"), effect("passed")])),
         (PeerApi::ConsoleCharts, json!({ "key": u64::MAX, "span": span })),

@@ -1,8 +1,12 @@
 //! The PostgreSQL port: drivers against both Vltava and PostgreSQL, logins, and what only Vltava does.
 
+mod dialects;
 mod drivers;
+mod fresh;
 mod logins;
+mod results;
 mod sessions;
+mod views;
 
 use std::path::Path;
 use std::process::Command;
@@ -11,9 +15,13 @@ use std::time::Duration;
 use vltava_tests::harness::{Broker, Need, Suite, Tested, process};
 
 pub(super) fn add(suite: &mut Suite) {
+    dialects::add(suite);
     drivers::add(suite);
+    fresh::add(suite);
     logins::add(suite);
+    results::add(suite);
     sessions::add(suite);
+    views::add(suite);
 }
 
 pub(super) const PSQL: Need = Need::Program("psql", "postgresql");

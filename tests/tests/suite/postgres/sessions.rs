@@ -17,7 +17,7 @@ use crate::suite::security::permissions::{ALL, READ, Rules, TOPIC, WRITE};
 use crate::suite::security::{PASSWORD, delete_user, new_user};
 use crate::suite::{BINARY, vltava};
 
-const TIMEOUT: Duration = Duration::from_mins(1);
+pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn add(suite: &mut Suite) {
     let broker = &Shared::new(2, || Broker::start(options()));
@@ -38,16 +38,19 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(every_node_looks_up_what_another_has_written).takes(3, 60);
 }
 
-fn options() -> BrokerOptions {
+pub(super) fn options() -> BrokerOptions {
     let options = BrokerOptions::new(BINARY).secured().postgres();
     options.set("postgres.ssl.enable", "false").set("num.partitions", "1")
 }
 
-fn connect(broker: &Broker, user: &str) -> Tested<Client> {
+pub(super) fn connect(broker: &Broker, user: &str) -> Tested<Client> {
     Ok(connect_with_notices(broker, user)?.0)
 }
 
-fn connect_with_notices(broker: &Broker, user: &str) -> Tested<(Client, mpsc::Receiver<String>)> {
+pub(super) fn connect_with_notices(
+    broker: &Broker,
+    user: &str,
+) -> Tested<(Client, mpsc::Receiver<String>)> {
     let url = format!("postgres://{user}:{PASSWORD}@{}/vltava", broker.postgres()?);
     let mut config = url.parse::<Config>()?;
     let (sender, notices) = mpsc::channel();
@@ -64,7 +67,7 @@ fn log_in(broker: &Broker) -> Tested<(String, Client)> {
 }
 
 /// Returns the rows of the statements, with a space between the values.
-fn run(client: &mut Client, text: &str) -> Tested<Vec<String>> {
+pub(super) fn run(client: &mut Client, text: &str) -> Tested<Vec<String>> {
     let mut rows = Vec::new();
     for message in client.simple_query(text).map_err(|error| format!("{text}: {error:?}"))? {
         if let SimpleQueryMessage::Row(row) = message {
@@ -90,7 +93,7 @@ fn await_index(broker: &Broker, user: &str, table: &str) -> Tested {
 }
 
 /// The error code of a statement that must fail.
-fn code<T>(result: Result<T, postgres::Error>) -> String {
+pub(super) fn code<T>(result: Result<T, postgres::Error>) -> String {
     let error = result.map(drop).expect_err("the statement must fail");
     error.code().map_or_else(|| format!("{error:?}"), |state| state.code().to_owned())
 }
@@ -259,7 +262,7 @@ fn tombstone_follows_its_row_when_partitions_are_added(broker: &Broker) -> Teste
 }
 
 /// Writes the row with the key 21 in a transaction that stays open.
-fn hold_row(broker: &Broker, topic: &str, partition: i32) -> Tested<BaseProducer> {
+pub(super) fn hold_row(broker: &Broker, topic: &str, partition: i32) -> Tested<BaseProducer> {
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
         .set("transactional.id", topic)

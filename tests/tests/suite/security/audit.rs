@@ -47,7 +47,7 @@ fn options() -> BrokerOptions {
 }
 
 /// The events that match the options of `vltava audit`, once `is_complete` accepts them.
-pub(super) fn await_events(
+pub(crate) fn await_events(
     broker: &Broker,
     filter: &str,
     is_complete: impl Fn(&[Event]) -> bool,

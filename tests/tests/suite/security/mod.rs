@@ -1,7 +1,7 @@
 //! Authentication and authorization on every listener of a broker: logins, users and ACLs.
 
 mod address_ranges;
-mod audit;
+pub(super) mod audit;
 mod backups;
 mod certificate_formats;
 mod certificate_names;

@@ -8,6 +8,7 @@ mod tables;
 mod tpch_cluster;
 #[path = "../../../../benches/src/sql/tpch/source.rs"]
 mod tpch_source;
+mod width;
 
 use postgres::{Client, NoTls, SimpleQueryMessage};
 use vltava_tests::harness::{Suite, Tested, rounds, seed};
@@ -21,8 +22,11 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(pipelines::pipelines_equal_postgresql).needs(&needs).takes(10, 100);
     suite.add(tables_equal_postgresql_after_any_history).needs(&needs).takes(12, 100);
     suite.add(tables::port::both_formats_equal_postgresql).needs(&needs).takes(8, 100);
+    suite.add(tables::typed::typed_values_equal_postgresql).needs(&needs).takes(10, 100);
     suite.add(random_histories_find_the_planted_bugs).needs(&needs).takes(4, 100);
-    suite.add(tpch_equals_postgresql).needs(&needs).takes(5, 100);
+    suite.add(materialized_views_equal_postgresql).needs(&needs).takes(12, 100);
+    suite.add(tpch_equals_postgresql).needs(&needs).takes(9, 100);
+    suite.add(width::plan_keeps_the_choices_of_its_creation).takes(5, 60);
     suite.add(tpch_survives_kills_while_the_cluster_grows).needs(&needs).exclusive();
 }
 
@@ -34,6 +38,12 @@ fn tables_equal_postgresql_after_any_history() -> Tested {
 
 fn random_histories_find_the_planted_bugs() -> Tested {
     with_postgres(tables::random::find_planted_bugs)
+}
+
+fn materialized_views_equal_postgresql() -> Tested {
+    with_postgres(|postgres| {
+        tables::materialized::check(seed()..seed() + u64::from(rounds(150)), postgres);
+    })
 }
 
 fn tpch_equals_postgresql() -> Tested {

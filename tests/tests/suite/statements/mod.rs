@@ -4,6 +4,7 @@
 pub(super) mod cluster;
 mod database;
 mod debezium;
+mod guards;
 pub(super) mod life;
 mod resets;
 mod spill;
@@ -33,6 +34,12 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(life::replacement_keeps_state_and_drop_removes_it).takes(15, 60);
     suite.add(life::rebuild_writes_only_differences).takes(15, 60);
     suite.add(life::lag_of_a_table_stays_in_its_input).takes(15, 60);
+    suite.add(guards::loss_of_history_needs_more_than_yes).takes(4, 50);
+    suite.add(guards::statement_without_history_is_dropped_without_asking).takes(2, 50);
+    suite.add(guards::statement_from_before_finalizing_may_have_read_all_records).takes(2, 40);
+    suite.add(guards::readers_are_named_and_know_of_a_frozen_input).takes(4, 50);
+    suite.add(guards::view_stops_if_records_expire_unread).takes(9, 30);
+    suite.add(guards::small_table_with_a_long_history_is_compacted).takes(3, 80);
     for (case, release) in [("finalized", Release::Current), ("before_finalizing", Release::Second)]
     {
         suite

@@ -18,6 +18,7 @@ use crate::decide::{Balance, ControlError, check, follow, raise_schema_id};
 use crate::image::{AUDIT_TOPIC, MetadataImage, PartitionImage, TopicKind};
 use crate::records::{MetadataRecord, PartitionState};
 use crate::restore::{Phase, Restore};
+use crate::statements::Statement;
 
 /// The most names in one note.
 const NAMES_MAX: usize = 10;
@@ -137,9 +138,11 @@ impl Merger<'_> {
                     Record::TopicState { name, id, partitions, config }
                 })
             }
-            Record::Unconfirmed { id } | Record::WasTiered { id } | Record::Suspects { id, .. } => {
-                target.topic_by_id(id).is_some().then_some(record)
-            }
+            Record::Unconfirmed { id }
+            | Record::WasTiered { id }
+            | Record::Suspects { id, .. }
+            | Record::TableCreated { id } => target.topic_by_id(id).is_some().then_some(record),
+            Record::View { .. } => self.restore.topics.is_none().then_some(record),
             Record::Floor { id, .. } => {
                 let name = target.topic_by_id(id).map(|topic| topic.name.clone());
                 let is_finalized = record.since() <= target.version;
@@ -181,15 +184,7 @@ impl Merger<'_> {
                 (!exists).then_some(record)
             }
             Record::Acls { .. } => Some(record),
-            Record::Statement { name, mut state } => {
-                // Nodes wait until their metadata has passed a revision, so it must be an offset of this log.
-                if let Some(state) = &mut state {
-                    state.revision = target.applied;
-                }
-                let is_lacking =
-                    self.restore.topics.is_none() && !target.statements.contains_key(&name);
-                is_lacking.then_some(Record::Statement { name, state })
-            }
+            Record::Statement { name, state } => self.statement(name, state),
             Record::Owned { user, mut topics, mut groups } => {
                 topics.retain(|id| target.topic_by_id(*id).is_some());
                 groups.retain(|name| target.group_owner(name).is_none());
@@ -219,12 +214,24 @@ impl Merger<'_> {
             | Record::Apart { .. }
             | Record::TopicConfig { .. }
             | Record::TopicDeleted { .. }
+            | Record::ViewsDropped(_)
             | Record::Purged { .. }
             | Record::AuditCopied { .. }
             | Record::SkippedRecord { .. }
             | Record::ProducerIds { .. }
             | Record::Started { .. } => None,
         })
+    }
+
+    /// The record of a statement, if it is part of the restore, and is not imported yet.
+    fn statement(&self, name: String, mut state: Option<Box<Statement>>) -> Option<MetadataRecord> {
+        // Nodes wait until their metadata has passed a revision, so it must be an offset of this log.
+        if let Some(state) = &mut state {
+            state.revision = self.target.applied;
+        }
+        let is_lacking =
+            self.restore.topics.is_none() && !self.target.statements.contains_key(&name);
+        is_lacking.then_some(MetadataRecord::Statement { name, state })
     }
 
     /// Whether a topic is part of the restore, and is not imported yet.

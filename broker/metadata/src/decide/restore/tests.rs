@@ -24,6 +24,7 @@ use crate::security::Operation;
 use crate::security::acl::{AclBinding, PatternType, Permission, ResourceType};
 use crate::security::credentials::{ScramCredential, Secret};
 use crate::statements::{Statement, Uses, rebuild_name};
+use crate::views::{Definition, View};
 use crate::workers::Worker;
 
 fn with(mut image: MetadataImage, records: impl IntoIterator<Item = Record>) -> MetadataImage {
@@ -290,6 +291,39 @@ fn restore_of_one_topic_omits_the_others_and_all_pipelines() {
     let names: BTreeSet<_> = image.topics().map(|topic| topic.name.as_str()).collect();
     assert_eq!(names, BTreeSet::from(["t1", OFFSETS_TOPIC, AUDIT_TOPIC]));
     assert!(image.statements.is_empty() && image.topic_owner(id(2)).is_none());
+}
+
+#[test]
+fn views_keep_their_ids_and_their_topics_only_in_a_full_restore() {
+    let finalized =
+        |name| with(cluster(name, 1), [Record::Version { version: ClusterVersion::V7 }]);
+    let Record::Statement { name, state: Some(mut state) } = statement("p") else { unreachable!() };
+    state.uses = Uses { is_view: true, table: Some(name.clone()), ..Uses::default() };
+    let view = View {
+        name: "v".to_owned(),
+        owner: "User:ada".to_owned(),
+        dialect: 3,
+        definition: Definition::default(),
+        inputs: [("t".to_owned(), id(1))].into(),
+    };
+    let records = [
+        topic("t", 1, 1, 1),
+        Record::TableCreated { id: id(1) },
+        topic("p", 2, 1, 1),
+        Record::Statement { name, state: Some(state) },
+        Record::View { id: id(3), state: Box::new(view) },
+    ];
+    let source = with(finalized("source"), records);
+    let mut rng = ChaCha8Rng::seed_from_u64(0);
+    let all = restored(finalized("target"), &source, None, &mut rng);
+    assert!(all.views == source.views && all.copy_of_view(id(3)).is_some());
+    assert!(all.is_created_table(id(1)) && all.view_owning("p").is_some());
+    let one = restored(finalized("target"), &source, Some("p"), &mut rng);
+    assert!(
+        one.topic("p").is_some()
+            && one.view_owning("p").is_none()
+            && one.views.get(id(3)).is_none()
+    );
 }
 
 #[test]

@@ -37,7 +37,10 @@ export function graph(f) {
     boxes.set(`${kind}:${name}`, { id: `${kind}:${name}`, kind, name, column, sub, tone, near: [] });
   const late = (ms) => (ms < LATE_MS ? "up to date" : `${duration(ms)} behind`);
   for (const c of f.clients) box("client", c.client_id, 0, byteRate(c.bytes_in_per_s));
-  for (const t of f.topics) box("topic", t.name, columns.get(`topic:${t.name}`), rate(t.records_per_s));
+  for (const t of f.topics) {
+    const kind = f.views.includes(t.name) ? "view, " : "";
+    box("topic", t.name, columns.get(`topic:${t.name}`), kind + rate(t.records_per_s));
+  }
   for (const p of f.pipelines) {
     const lag = p.state !== "running" ? p.state : p.is_lag_unknown ? "lag unknown" : late(p.lag_ms);
     const tone = p.stopped ? "critical" : p.waits.length > 0 && "warning";

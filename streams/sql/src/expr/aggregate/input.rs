@@ -50,7 +50,8 @@ impl Aggregate {
             }
             (Self::Percentile(_), [value], []) if name == "median" => (self, value.clone()),
             (Self::ArrayAgg, [_], order) | (Self::StringAgg, [_, _], order) => {
-                let row = Expr { kind: ExprKind::Array(call.args.clone()), span };
+                // Unlike `ARRAY[…]`, this takes values of different types.
+                let row = Expr::call("jsonb_build_array", span, call.args.clone());
                 if !order.is_empty() {
                     let list =
                         if self == Self::ArrayAgg { Self::SortedArray } else { Self::SortedText };

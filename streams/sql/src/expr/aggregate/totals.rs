@@ -66,7 +66,9 @@ impl Totals {
     #[inline]
     pub(crate) fn add(&mut self, function: Aggregate, value: Value<'_>, weight: i64) -> Option<()> {
         self.count = self.count.checked_add(weight).filter(|count| *count >= 0)?;
-        let mut add = |kind, scale, amount| self.add_term((kind, scale), weight, amount, weight);
+        let mut add = |kind, scale, amount: i128| {
+            self.add_term((kind, scale), weight, I256::new(amount), weight)
+        };
         match (function.has_sum(), value) {
             _ if function == Aggregate::Count => Some(()),
             (true, Value::Bool(it)) => add(NUMBERS, 0, it.into()),
@@ -97,14 +99,23 @@ impl Totals {
         times: i64,
     ) -> Option<()> {
         self.count = self.count.checked_add(count).filter(|count| *count >= 0)?;
-        self.add_term((NUMBERS, scale), count, coefficient, times)
+        self.add_term((NUMBERS, scale), count, I256::new(coefficient), times)
+    }
+
+    /// Adds all values of other totals, `weight` times. See [`Self::add`].
+    pub(crate) fn merge(&mut self, other: &Self, weight: i64) -> Option<()> {
+        let added = other.count.checked_mul(weight)?;
+        self.count = self.count.checked_add(added).filter(|count| *count >= 0)?;
+        other.terms.iter().try_for_each(|&Term { kind, count, sum }| {
+            self.add_term((kind, sum.scale), count.checked_mul(weight)?, sum.coefficient, weight)
+        })
     }
 
     fn add_term(
         &mut self,
         (kind, scale): (u8, i32),
         count: i64,
-        amount: i128,
+        amount: I256,
         weight: i64,
     ) -> Option<()> {
         let found = self.terms.binary_search_by_key(&(kind, scale), |it| (it.kind, it.sum.scale));
@@ -115,8 +126,8 @@ impl Totals {
         });
         let term = &mut self.terms[at];
         term.count = term.count.checked_add(count).filter(|count| *count >= 0)?;
-        // An amount has 128 bits, and all weights together have 64.
-        let product = I256::new(amount).wrapping_mul(weight.into());
+        // A value has 128 bits, and all weights together have 64.
+        let product = amount.wrapping_mul(weight.into());
         term.sum.coefficient = term.sum.coefficient.wrapping_add(product);
         if term.count == 0 && !(kind == NUMBERS && planted("sum keeps an old scale")) {
             self.terms.remove(at);

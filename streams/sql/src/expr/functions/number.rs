@@ -6,6 +6,9 @@ use crate::expr::Outcome;
 use crate::expr::operators::{decimal, division_by_zero};
 use crate::value::{Decimal, Failure, Rounding, Value, Wide};
 
+pub(in crate::expr) const QUOTIENT: Function =
+    Function::new("div", &[Number, Number], |args| divide(args, Decimal::divided_whole));
+
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new("abs", &[Number], |args| Ok(Value::Number(args.number(0).abs()))),
     Function::new("sign", &[Number], |args| Ok(Value::integer(args.number(0).signum()))),
@@ -15,7 +18,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
         .optional(1),
     Function::new("floor", &[Number], |args| round(args, Rounding::Floor)),
     Function::new("ceil ceiling", &[Number], |args| round(args, Rounding::Ceiling)),
-    Function::new("div", &[Number, Number], |args| divide(args, Decimal::divided_whole)),
+    QUOTIENT,
     Function::new("mod", &[Number, Number], remainder),
     Function::new("scale", &[Number], |args| Ok(Value::integer(args.number(0).scale().into()))),
     Function::new("trim_scale", &[Number], |args| Ok(Value::Number(args.number(0).trimmed()))),

@@ -7,7 +7,7 @@
 //! [marks](crate::lower::distinct), so the partial state of the others needs none.
 //!
 //! ```text
-//! state of a class   rows u32 | the cells of `totals`
+//! state of a class   rows u32 | the spelling of their key, if they have one | the cells of `totals`
 //! ```
 
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use super::{Call, State};
 use crate::expr::{Accumulator, Aggregate};
 use crate::lower::bytes::{PARTIAL, RowFormat, damaged, write_part};
 use crate::lower::checked;
+use crate::lower::spelling::Spelling;
 use crate::lower::totals::{self, Role, Total};
 use crate::plan::tree::{Aggregation, Tree, WindowKind};
 use crate::value::{DIGITS_MAX, Decimal, Value};
@@ -59,7 +60,7 @@ impl Partials {
         let windows = plan.window.as_ref().map(|window| window.kind.clone());
         let is_session = matches!(windows, Some(WindowKind::Session(_)));
         let can_combine = |call: &Call| match call.function {
-            Aggregate::Count => !call.has_set,
+            Aggregate::Count => !call.has_set && !call.has_rows,
             Aggregate::Sum | Aggregate::Avg => !call.is_distinct,
             // Sessions with values of different types cannot be merged, so the order of their rows matters.
             Aggregate::Min | Aggregate::Max => !is_session,
@@ -138,6 +139,8 @@ impl Combiner for Partials {
         if let Some(slice) = slice {
             class.extend_from_slice(&slice.to_le_bytes());
         }
+        let (spelling, row) = Spelling::split(row);
+        class.extend_from_slice(spelling.0);
         for (&(_, _, is_distinct), (role, value, packed)) in self.calls.iter().zip(self.inputs(row))
         {
             let is_possible = match (role, value) {
@@ -166,7 +169,11 @@ impl Combiner for Partials {
         let before = state.first_chunk().copied().map_or(0, u32::from_le_bytes);
         let Some(rows) = before.checked_add(1) else { return false };
         state.replace(0..ROWS_BYTES.min(state.len()), &rows.to_le_bytes());
-        totals::add(self.inputs(row), 1, state, ROWS_BYTES);
+        let (spelling, row) = Spelling::split(row);
+        if before == 0 {
+            state.push(spelling.0);
+        }
+        totals::add(self.inputs(row), 1, state, ROWS_BYTES + spelling.0.len());
         true
     }
 
@@ -178,8 +185,9 @@ impl Combiner for Partials {
         checked(|arena| {
             let (rows, cells) = state.split_first_chunk().ok_or_else(damaged)?;
             let rows = i64::from(u32::from_le_bytes(*rows));
+            let (spelling, cells) = Spelling::split(cells);
             out.bytes(&[PARTIAL]);
-            State::begin(rows, out);
+            State::begin(spelling, rows, out);
             let mut part = arena.buffer();
             for (&(id, function, is_distinct), total) in self.calls.iter().zip(totals::read(cells))
             {

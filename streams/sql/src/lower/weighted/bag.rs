@@ -2,16 +2,20 @@
 //!
 //! ```text
 //! key of a value   the group or partition | number of the aggregate u16 | sortable value
+//! its spellings    the same, but with the high bit of the number, and a packed value | the packed spelling
+//! group spellings  the group | 0xFFFF | a spelling of its key
 //! sortable value   the type and the bytes of a text or of JSON, or: sort key | packed value | its length u8
 //! results          1, or 2 if one has failed | for each function: a packed value, or 0xFF and a reason
+//! state            a text with one character for each byte of: the totals | the packed extreme, if any
 //! ```
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use smallvec::SmallVec;
-use vltava_streams::weighted::{Halt, Out, State, Weight};
+use vltava_streams::weighted::{Halt, Out, State, Weight, planted};
 
 use crate::expr::{Accumulator, Aggregate, Totals};
+use crate::lower::spelling::Spelling;
 use crate::value::encoding::{read_integer, write_integer};
 use crate::value::{
     self, Arena, Failure, Value, read_key, read_value, with_arena, write_sort_key, write_value,
@@ -23,18 +27,26 @@ const VALUES: usize = 1;
 pub(super) const COMPUTED: u8 = 1;
 const FAILED: u8 = 2;
 const REASON: u8 = 0xff;
+/// The bit of an aggregate's number under which its spellings are stored, and the number for those of a key.
+const SPELLED: u8 = 0x80;
+const KEY_SPELLINGS: &[u8] = &[0xff, 0xff];
 
 /// A key of a store, or a position before one.
 pub(super) type Place = SmallVec<[u8; 128]>;
 
 /// What a [`Bag`] computes.
 #[derive(Clone, Copy)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Aggregator {
     pub(super) number: u16,
     pub(super) function: Aggregate,
     pub(super) is_distinct: bool,
+    /// Whether its inputs are the [states](Self::write_state) of subtotals.
+    pub(super) takes_states: bool,
     /// Whether no value is ever retracted.
     pub(super) only_grows: bool,
+    /// See [`Rules::keeps_spellings`](crate::rules::Rules::keeps_spellings).
+    pub(super) keeps_spelling: bool,
 }
 
 /// The state of an aggregate, without its stored values.
@@ -72,17 +84,19 @@ impl Bag {
 }
 
 impl Aggregator {
-    /// Gives equal values of a `DISTINCT` aggregate the same bytes.
+    /// Gives equal values of a `DISTINCT` aggregate the same bytes, unless it stores their spellings.
     pub(super) fn input<'a>(
         self,
         value: Value<'a>,
         arena: &'a Arena,
     ) -> Result<Value<'a>, Failure> {
-        let mut values = [value];
-        if self.is_distinct {
-            read_key(value::key(&values, arena)?, &mut values)?;
-        }
-        Ok(values[0])
+        let normal = if self.is_distinct { normalized(value, arena)? } else { value };
+        Ok(if self.stores_spellings() { value } else { normal })
+    }
+
+    /// Whether its result has the least spelling of each value, in the place of the normalized one.
+    fn stores_spellings(self) -> bool {
+        self.is_distinct && self.keeps_spelling && self.function != Aggregate::Count
     }
 
     fn reads_values(self) -> bool {
@@ -92,6 +106,11 @@ impl Aggregator {
     /// Whether its values are in the store.
     pub(super) fn stores_values(self) -> bool {
         self.is_distinct || self.reads_values()
+    }
+
+    /// Whether the store has each different value.
+    pub(super) fn keeps_all_values(self) -> bool {
+        self.stores_values() && !(self.only_grows && self.function.is_extreme())
     }
 
     fn prefix(self, owner: &[u8]) -> Place {
@@ -111,8 +130,14 @@ impl Aggregator {
         mut weight: Weight,
         state: &mut State<'_>,
     ) -> Result<(), Halt> {
+        if self.takes_states {
+            return self.add_state((owner, bag), value, weight, state);
+        }
         if value.is_null() {
             return Ok(());
+        }
+        if self.stores_spellings() && !value.is_normalized() {
+            return with_arena(|arena| self.add_spelled((owner, bag), value, weight, state, arena));
         }
         if self.stores_values() {
             let prefix = self.prefix(owner);
@@ -134,6 +159,31 @@ impl Aggregator {
         bag.totals.add(self.function, value, weight).ok_or_else(|| invalid_sum(weight))
     }
 
+    /// Adds a value that is not normalized. The totals have each distinct value in its least spelling.
+    #[cold]
+    fn add_spelled<'a>(
+        self,
+        (owner, bag): (&[u8], &mut Bag),
+        value: Value<'a>,
+        weight: Weight,
+        state: &mut State<'_>,
+        arena: &'a Arena,
+    ) -> Result<(), Halt> {
+        let normal = intact(normalized(value, arena).ok())?;
+        let prefix = spellings_of(&self.prefix(owner), Some(normal));
+        let replace = |bag: &mut Bag, state: &State<'_>, sign: Weight| {
+            let Some(least) = least_value(&prefix, state) else { return Ok(()) };
+            intact(bag.totals.add(self.function, least, sign))?;
+            intact(bag.totals.add(self.function, normal, -sign))
+        };
+        replace(bag, state, -1)?;
+        self.add((owner, bag), normal, weight, state)?;
+        let mut packed = arena.buffer();
+        write_value(value, &mut packed);
+        state.add(VALUES, &joined(&prefix, &packed), weight)?;
+        replace(bag, state, 1)
+    }
+
     /// The key of the value that has this many better ones.
     fn best<'s>(self, prefix: &[u8], place: usize, state: &'s State<'_>) -> Option<&'s [u8]> {
         let found = if self.function.is_least() {
@@ -142,6 +192,44 @@ impl Aggregator {
             state.scan_back(VALUES, prefix, Unbounded).nth(place)
         };
         Some(found?.0)
+    }
+
+    /// Appends all that a later group needs of the values, as a packed text. Unlike a result, it cannot fail.
+    pub(super) fn write_state(
+        self,
+        (owner, bag): (&[u8], &Bag),
+        out: &mut Vec<u8>,
+        state: &State<'_>,
+    ) {
+        let mut bytes = Vec::new();
+        bag.totals.write(&mut bytes);
+        let prefix = self.prefix(owner);
+        if self.function.is_extreme()
+            && let Some(key) = self.best(&prefix, 0, state)
+            && let Some(best) = value_of(&key[prefix.len()..])
+        {
+            write_value(best, &mut bytes);
+        }
+        write_value(Value::Text(&bytes.into_iter().map(char::from).collect::<String>()), out);
+    }
+
+    fn add_state(
+        self,
+        (owner, bag): (&[u8], &mut Bag),
+        written: Value<'_>,
+        weight: Weight,
+        state: &mut State<'_>,
+    ) -> Result<(), Halt> {
+        let Value::Text(text) = written else { return Err(Halt::damaged()) };
+        let bytes: Place = intact(text.chars().map(|it| u8::try_from(it).ok()).collect())?;
+        let mut rest = &bytes[..];
+        let totals = intact(Totals::read(&mut rest))?;
+        let weight =
+            if planted("a subtotal has only one match") { weight.signum() } else { weight };
+        if let Some(best) = read_value(&mut rest) {
+            state.add(VALUES, &key_of(&self.prefix(owner), best), weight)?;
+        }
+        bag.totals.merge(&totals, weight).ok_or_else(|| invalid_sum(weight))
     }
 
     /// Appends the result. Returns false if the page is used up first; the next call continues.
@@ -203,7 +291,13 @@ impl Aggregator {
         arena: &'a Arena,
     ) -> Result<Value<'a>, Failure> {
         bag.totals.check_types()?;
-        let value = |key: &'a [u8]| value_of(&key[prefix.len()..]);
+        let has_spellings = self.stores_spellings()
+            && state.scan(VALUES, &spellings_of(prefix, None), Unbounded).next().is_some();
+        let value = |key: &'a [u8]| {
+            let value = value_of(&key[prefix.len()..]);
+            let spelled = has_spellings.then(|| least_value(&spellings_of(prefix, value), state));
+            spelled.flatten().or(value)
+        };
         let mut all = Accumulator::new(self.function);
         if self.function.is_extreme() {
             all.add(self.best(prefix, 0, state).and_then(value).ok_or_else(Failure::damaged)?)?;
@@ -224,6 +318,51 @@ impl Aggregator {
         }
         all.result(arena)
     }
+}
+
+fn normalized<'a>(value: Value<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
+    let mut values = [value];
+    read_key(value::key(&values, arena)?, &mut values)?;
+    Ok(values[0])
+}
+
+/// The prefix of the spellings of a normalized value, or of all values, from that of their aggregate.
+fn spellings_of(aggregate: &[u8], normal: Option<Value<'_>>) -> Place {
+    let mut packed = Vec::new();
+    if let Some(normal) = normal {
+        write_value(normal, &mut packed);
+    }
+    let mut prefix = joined(aggregate, &packed);
+    prefix[aggregate.len() - size_of::<u16>()] |= SPELLED;
+    prefix
+}
+
+fn least_value<'s>(prefix: &[u8], state: &'s State<'_>) -> Option<Value<'s>> {
+    let (key, _) = state.scan(VALUES, prefix, Unbounded).next()?;
+    read_value(&mut &key[prefix.len()..])
+}
+
+/// Counts the rows of a group that have a spelling. If they only grow, only the least one is kept.
+pub(super) fn add_spelling(
+    (owner, only_grows): (&[u8], bool),
+    spelling: Spelling<'_>,
+    rows: Weight,
+    state: &mut State<'_>,
+) -> Result<(), Halt> {
+    let prefix = joined(owner, KEY_SPELLINGS);
+    state.add(VALUES, &joined(&prefix, spelling.0), rows)?;
+    let second = state.scan(VALUES, &prefix, Unbounded).nth(1).map(|it| Place::from_slice(it.0));
+    if let Some(second) = second.filter(|_| only_grows) {
+        state.put(VALUES, &second, None);
+    }
+    Ok(())
+}
+
+/// The spelling that a group shows.
+pub(super) fn least_spelling<'s>(owner: &[u8], state: &'s State<'_>) -> Spelling<'s> {
+    let prefix = joined(owner, KEY_SPELLINGS);
+    let least = state.scan(VALUES, &prefix, Unbounded).next();
+    least.map(|(key, _)| Spelling(&key[prefix.len()..])).unwrap_or_default()
 }
 
 fn key_of(prefix: &[u8], value: Value<'_>) -> Place {

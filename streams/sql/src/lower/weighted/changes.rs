@@ -5,7 +5,7 @@ use vltava_streams::raw;
 use vltava_streams::weighted::Weighted;
 
 use super::source::packed;
-use super::{Part, Table, route_typed};
+use super::{Input, Part, Table, route_typed};
 use crate::error::Span;
 use crate::lower::{Branch, Lowering, failure_of};
 use crate::plan::tree::weighted::TableChanges;
@@ -22,15 +22,17 @@ impl Lowering<'_> {
         let mut parts = Vec::new();
         for branch in self.node(&changes.input, needed.clone()) {
             self.at(span);
-            let rows = match &changes.store {
+            let rows = |rows| Input::Rows(rows, columns.clone());
+            let input = match &changes.store {
                 Some(store) if branch.is_after_worker => {
                     let records = self.step(branch, packed(columns.clone()));
-                    self.current_rows(records, store, None, &columns)
+                    rows(self.current_rows(records, store, None, &columns))
                 }
-                Some(store) => self.changes_in_place(branch, store, &columns),
-                None => self.step(branch, packed(columns.clone())).inserted(),
+                Some(store) => rows(self.changes_in_place(branch, store, &columns)),
+                None if self.tree.has_only_tables => Input::Records(Box::new(branch)),
+                None => rows(self.step(branch, packed(columns.clone())).inserted()),
             };
-            parts.push(Part { rows, columns: columns.clone(), ops: Vec::new(), placed: None });
+            parts.push(Part { input, ops: Vec::new(), placed: None, is_shuffled: false });
         }
         Table { parts }
     }

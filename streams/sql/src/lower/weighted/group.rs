@@ -1,7 +1,8 @@
 //! Groups of weighted rows. A group whose result cannot be computed is a failing row until its rows change.
 //!
 //! ```text
-//! state of a group   number of rows | a bag for each aggregate | the results that it has emitted
+//! state of a group   the spelling that it has emitted, if any | number of rows | a bag for each aggregate
+//!                    | the results that it has emitted
 //! ```
 
 use std::sync::Arc;
@@ -11,28 +12,36 @@ use vltava_streams::weighted::{
 };
 use vltava_streams::{OperatorKind, free_if_large};
 
-use super::bag::{Aggregator, Bag, COMPUTED, emit, intact, invalid_sum};
+use super::bag::{
+    Aggregator, Bag, COMPUTED, add_spelling, emit, intact, invalid_sum, least_spelling,
+};
 use super::partial::{Partials, add_next};
 use super::{Table, WriteRow, route_typed};
 use crate::error::Span;
 use crate::lower::Lowering;
 use crate::lower::bytes::{NULL_GROUP, gather, limit_key};
+use crate::lower::spelling::Spelling;
+use crate::plan::subtotals;
 use crate::plan::tree::weighted::TableGroup;
-use crate::plan::tree::{Key, KeyForm, Slots};
+use crate::plan::tree::{AggregateCall, Key, KeyForm, Node, Slots};
 use crate::value::encoding::{read_integer, write_integer};
-use crate::value::{self, Value, write_value};
+use crate::value::{self, Failure, Value, write_value};
 
 const GROUPS: usize = 0;
 /// The typed key of no values, with which all packed keys start.
-const NO_VALUES: &[u8] = &[NULL_GROUP[0]];
+pub(super) const NO_VALUES: &[u8] = &[NULL_GROUP[0]];
 
-#[derive(Clone)]
-struct Group {
+#[derive(Clone, Default)]
+pub(super) struct Group {
     /// The bags are those of the current call.
     aggregates: Vec<(Aggregator, Bag)>,
     has_key: bool,
+    /// Whether no row is ever retracted.
+    only_grows: bool,
+    /// Whether it emits the states of its aggregates, and not their results.
+    emits_states: bool,
     letter_header: Vec<u8>,
-    buffers: [Vec<u8>; 4],
+    buffers: [Vec<u8>; 6],
 }
 
 impl Lowering<'_> {
@@ -45,27 +54,37 @@ impl Lowering<'_> {
         let mut used: Vec<_> =
             plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
         used.sort_by_key(|call| &self.tree.columns[call.result].text);
-        let rules = self.tree.rules;
-        let only_grows = plan.input.only_grows(rules.derives_growth);
-        let inputs = used.iter().zip(0..).map(|(call, number)| {
-            let function = call.function;
-            let is_distinct = call.is_distinct;
-            (Aggregator { number, function, is_distinct, only_grows }, call.input)
+        let rewritten = subtotals::rewrite(self.tree, plan, &used);
+        let input = rewritten.as_ref().map_or(&plan.input, |it| &it.input);
+        let failure = rewritten.as_ref().map(|it| it.failure);
+        let aggregators = self.aggregators(input, used.iter().copied());
+        let inputs = aggregators.into_iter().zip(&used).map(|(aggregator, call)| {
+            let takes_states = rewritten.as_ref().is_some_and(|it| it.states.contains(&call.input));
+            (Aggregator { takes_states, ..aggregator }, call.input)
         });
         let inputs: Vec<_> = inputs.collect();
+        if inputs.iter().any(|it| it.0.keeps_all_values()) {
+            self.note_growth(&plan.store.name, input);
+        }
         let partials = Partials::of(inputs.iter().map(|it| it.0).collect());
-        let partials = partials.filter(|_| rules.combines_changes);
+        let partials = partials.filter(|_| self.tree.rules.combines_changes && rewritten.is_none());
         let slots = plan.key.clone();
         let operator = Group {
             aggregates: inputs.iter().map(|it| (it.0, Bag::default())).collect(),
             has_key: !slots.is_empty(),
+            only_grows: input.only_grows(self.tree.rules.derives_growth),
             letter_header: self.letter_header(&slots),
-            buffers: Default::default(),
+            ..Group::default()
         };
-        let table =
-            self.table(&plan.input, inputs.iter().map(|it| it.1).chain(slots.clone()).collect());
+        let read = inputs.iter().map(|it| it.1).chain(slots.clone()).chain(failure);
+        let table = self.table(input, read.collect());
+        let spelled = self.spelled_key(&slots, needed);
         let write: WriteRow = Arc::new(move |values, arena, out| {
+            if let Some(Value::Text(reason)) = failure.map(|slot| values[slot]) {
+                return Err(Failure::new(reason));
+            }
             let mut row = arena.buffer();
+            Spelling::write(&spelled, values, &mut row);
             for (aggregator, slot) in &inputs {
                 write_value(aggregator.input(values[*slot], arena)?, &mut row);
             }
@@ -83,6 +102,33 @@ impl Lowering<'_> {
         let columns = plan.key.iter().copied().chain(used.iter().map(|it| it.result)).collect();
         self.operate(vec![rows], &plan.store, operator, columns, Some(key.slots))
     }
+
+    /// What computes these aggregates from the rows of a node.
+    pub(super) fn aggregators<'c>(
+        &self,
+        input: &Node,
+        calls: impl Iterator<Item = &'c AggregateCall>,
+    ) -> Vec<Aggregator> {
+        let rules = self.tree.rules;
+        let only_grows = input.only_grows(rules.derives_growth);
+        let all = calls.zip(0..).map(|(call, number)| Aggregator {
+            number,
+            function: call.function,
+            is_distinct: call.is_distinct,
+            only_grows,
+            keeps_spelling: rules.keeps_spellings,
+            takes_states: false,
+        });
+        all.collect()
+    }
+}
+
+impl Group {
+    /// The operator of [subtotals](super::subtotals).
+    pub(super) fn of_states(aggregators: &[Aggregator]) -> Self {
+        let aggregates = aggregators.iter().map(|it| (*it, Bag::default())).collect();
+        Self { aggregates, has_key: true, emits_states: true, ..Self::default() }
+    }
 }
 
 impl WeightedOperator for Group {
@@ -96,18 +142,25 @@ impl WeightedOperator for Group {
         out: &mut Out,
     ) -> Result<Progress, Halt> {
         self.buffers.iter_mut().for_each(Vec::clear);
-        let [owner, old, new, bytes] = &mut self.buffers;
+        let [owner, shown, values, old, new, bytes] = &mut self.buffers;
         push_key(call.key, owner);
-        let mut stored = state.get(GROUPS, call.key).unwrap_or(&[0]);
+        let (spelling, mut stored) = Spelling::split(state.get(GROUPS, call.key).unwrap_or(&[0]));
+        shown.extend_from_slice(spelling.0);
+        let mut may_change_spelling = call.cursor.is_some();
         let mut rows: i64 = intact(read_integer(&mut stored))?;
         self.aggregates.iter_mut().try_for_each(|(_, bag)| bag.read(&mut stored))?;
         old.extend_from_slice(stored);
         // A call pauses only while it moves a percentile, and has added its changes by then.
         for (row, weight) in call.changes.iter().filter(|_| call.cursor.is_none()) {
-            let (count, mut inputs) = read_partial(row).unwrap_or((1, row));
+            let (count, row) = read_partial(row).unwrap_or((1, row));
+            let (spelling, mut inputs) = Spelling::split(row);
             let added = count.checked_mul(weight).ok_or_else(Halt::overflow)?;
             rows =
                 rows.checked_add(added).filter(|it| *it >= 0).ok_or_else(|| invalid_sum(added))?;
+            if spelling.packed().is_some() {
+                add_spelling((owner, self.only_grows), spelling, added, state)?;
+                may_change_spelling = true;
+            }
             for (aggregator, bag) in &mut self.aggregates {
                 add_next((*aggregator, owner, bag), &mut inputs, (count, weight), state)?;
             }
@@ -115,8 +168,18 @@ impl WeightedOperator for Group {
         let exists = rows > 0 || !self.has_key;
         new.extend(exists.then_some(COMPUTED));
         let mut aggregates = self.aggregates.iter_mut();
-        let is_done =
-            !exists || aggregates.all(|(it, bag)| it.write_result((owner, bag), new, state, out));
+        let is_done = !exists
+            || aggregates.all(|(it, bag)| {
+                if self.emits_states {
+                    it.write_state((owner, bag), new, state);
+                }
+                self.emits_states || it.write_result((owner, bag), new, state, out)
+            });
+        let before = Spelling(shown);
+        let spelling =
+            if is_done && may_change_spelling { least_spelling(owner, state) } else { before };
+        bytes.extend_from_slice(spelling.0);
+        let is_respelled = spelling != before;
         write_integer(rows.into(), bytes);
         self.aggregates.iter().for_each(|(_, bag)| bag.write(bytes));
         bytes.extend_from_slice(if is_done { new } else { old });
@@ -124,14 +187,14 @@ impl WeightedOperator for Group {
         if !is_done {
             return Ok(Progress::Paused(vec![0]));
         }
-        if old != new {
-            bytes.clear();
+        if old != new || is_respelled {
             match call.key.strip_prefix(NO_VALUES) {
-                Some(packed) => bytes.extend_from_slice(packed),
-                None => write_value(Value::Text(intact(str::from_utf8(call.key).ok())?), bytes),
+                Some(packed) => values.extend_from_slice(packed),
+                None => write_value(Value::Text(intact(str::from_utf8(call.key).ok())?), values),
             }
-            emit((&self.letter_header, bytes), old, -1, out);
-            emit((&self.letter_header, bytes), new, 1, out);
+            let (after, _) = Spelling::split(bytes);
+            emit((&self.letter_header, before.packed().unwrap_or(values)), old, -1, out);
+            emit((&self.letter_header, after.packed().unwrap_or(values)), new, 1, out);
         }
         Ok(Progress::Done)
     }

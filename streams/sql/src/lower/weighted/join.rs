@@ -136,6 +136,7 @@ impl Lowering<'_> {
         let columns = columns.to_vec();
         let needed = columns.iter().chain(&key.slots).copied().collect();
         let table = self.table(&join.inputs[side], needed);
+        self.note_growth(&join.store.name, &join.inputs[side]);
         let not_null: Vec<_> = std::iter::zip(&key.slots, &join.matches_null)
             .filter(|(_, matches_null)| !**matches_null && !join.kind.preserves(side))
             .map(|(slot, _)| *slot)

@@ -65,6 +65,7 @@ impl Lowering<'_> {
         let own = key.clone();
         let table =
             self.table(&tree.root, key.slots.iter().copied().chain(writer.needed()).collect());
+        self.note_growth(name, &tree.root);
         let write: WriteRow = Arc::new(move |slots, arena, out| {
             // A query keeps the typed key, which tells 1 from '1'.
             let key = if writer.output.is_query {

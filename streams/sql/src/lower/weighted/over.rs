@@ -64,13 +64,14 @@ impl Lowering<'_> {
                 limits[rank] = limits[rank].min(places.try_into().unwrap_or(i64::MAX));
             }
         }
-        let functions = Arc::new(Functions::new(calls, &plan.order, false));
+        let functions = Arc::new(Functions::new(calls, &plan.order, false, self.tree.rules));
         let carried = self.format(&(needed - &functions.results().collect())).slots().to_vec();
         let columns = carried.iter().copied().chain(functions.results()).collect();
         let slots = plan.partition.clone();
         let ties = plan.ties.clone();
         let read = functions.slots().chain([&carried[..], &slots, &ties].concat()).collect();
         let table = self.table(&plan.input, read);
+        self.note_growth(&plan.store.name, &plan.input);
         let letter_header = self.letter_header(&carried);
         let operator = Over { partition: Partition::new(functions.clone()), limits, letter_header };
         let write: WriteRow = Arc::new(move |values, arena, out| {

@@ -1,7 +1,8 @@
 //! The partial aggregates of weighted groups. See [`vltava_streams::weighted::Weighted::combine`].
 //!
 //! ```text
-//! totals   for each aggregate: 0xF0 and a count, or 0xF1 and a scale and a sum, or a packed value
+//! totals   the spelling of the key, if the rows have one
+//!          | for each aggregate: 0xF0 and a count, or 0xF1 and a scale and a sum, or a packed value
 //! ```
 //!
 //! A group has a separate sum for each scale, so the scale is part of a class. A value that cannot be added
@@ -11,6 +12,7 @@ use vltava_streams::Partial;
 use vltava_streams::weighted::{Halt, RowCombiner, State, Weight};
 
 use super::bag::{Aggregator, Bag, intact};
+use crate::lower::spelling::Spelling;
 use crate::lower::totals::{self, Role, Total};
 use crate::value::encoding::{read_integer, write_integer};
 use crate::value::{Value, read_value, write_value};
@@ -44,16 +46,24 @@ impl Partials {
 impl RowCombiner for Partials {
     #[inline]
     fn class(&self, row: &[u8], class: &mut Vec<u8>) {
+        let (spelling, row) = Spelling::split(row);
+        class.extend_from_slice(spelling.0);
         self.inputs(row).for_each(|(role, value, _)| role.classify(value, |scale| scale, class));
     }
 
     #[inline]
     fn add(&self, row: &[u8], copies: i64, state: &mut Partial<'_>) {
-        totals::add(self.inputs(row), copies, state, 0);
+        let (spelling, row) = Spelling::split(row);
+        if state.is_empty() {
+            state.push(spelling.0);
+        }
+        totals::add(self.inputs(row), copies, state, spelling.0.len());
     }
 
     fn write(&self, state: &[u8], out: &mut Vec<u8>) {
-        for total in totals::read(state) {
+        let (spelling, cells) = Spelling::split(state);
+        out.extend_from_slice(spelling.0);
+        for total in totals::read(cells) {
             match total {
                 Total::Count(count) => {
                     out.push(COUNT);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_streams::weighted::{self, Weighted};
+use vltava_streams::weighted::{self, Route, Weighted};
 
 use super::{Table, pack, route_text};
 use crate::error::Span;
@@ -57,9 +57,11 @@ impl Lowering<'_> {
         keep: Option<Duration>,
         columns: &[Slot],
     ) -> Weighted {
-        let entries = self.shuffle(upserts.table_entries(), &store.name, |key, out| {
+        let route: Route = |key, out| {
             weighted::TableSource::record_key(key).is_some_and(|key| route_text(key, out))
-        });
+        };
+        let width = self.tree.uses.choices.width;
+        let entries = self.shuffle(upserts.table_entries(), &store.name, route, width);
         self.operator_rows(vec![entries], store, weighted::TableSource::new(keep), columns)
     }
 }

@@ -71,7 +71,10 @@ impl Names<'_, '_> {
         let mut qualify = Qualify::default();
         let Some(all) = &select.qualify else { return Ok(qualify) };
         let used = aliases(select).filter(|it| has_name(all, it.1));
-        let used = used.map(|(expr, name)| self.program(expr).map(|it| (name.to_owned(), it.0)));
+        let used = used.map(|(expr, name)| {
+            let (program, _) = self.program(expr)?;
+            Ok::<_, SqlError>((name.to_owned(), (program, self.certain_shape(expr))))
+        });
         self.aliases = used.collect::<Result<_, _>>()?;
         for expr in conjuncts(all) {
             qualify.conditions.push(self.condition(expr)?);
@@ -138,8 +141,8 @@ impl<'a> Binder<'a> {
     /// The order of equal rows of a table, so that the `LIMIT` of a query keeps the same ones as a pipeline.
     pub(super) fn ties(&self, rows: &Rows) -> Vec<SortKey> {
         let key = match (&*rows.node.source, rows.key()) {
-            (Source::Scan { .. }, [key]) if !self.columns[*key].primary_key.is_empty() => {
-                &self.columns[*key].primary_key[..]
+            (Source::Scan { .. }, own @ [key]) => {
+                self.columns[*key].primary_key.as_deref().unwrap_or(own)
             }
             (_, key) => key,
         };

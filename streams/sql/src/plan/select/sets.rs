@@ -6,6 +6,7 @@ use super::{Item, Projection, Selected, common};
 use crate::ast::{Query, SetOperator};
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
+use crate::plan::inference::no_common_type;
 use crate::plan::scope::Names;
 use crate::plan::tree::weighted::TableJoinKind;
 use crate::plan::tree::{Node, Op, Slot, Source};
@@ -40,6 +41,7 @@ impl<'a> Binder<'a> {
             }
             all.push(next);
         }
+        self.unify_columns(&mut all)?;
         let Selected { mut rows, relation, spans, inputs, .. } = match query.operator {
             SetOperator::UnionAll => self.union(all, span),
             SetOperator::Union => {
@@ -65,6 +67,22 @@ impl<'a> Binder<'a> {
         let order = projection.order(&mut names, &query.order_by, true)?;
         rows.node.ops.append(&mut projection.ops);
         Ok(Selected { rows, relation, spans, inputs, order })
+    }
+
+    /// Casts the columns of all branches to their common types, as far as those are certain.
+    fn unify_columns(&mut self, all: &mut [Selected]) -> Result<(), SqlError> {
+        for at in 0..all[0].relation.items.len() {
+            let slots: Vec<_> = all.iter().map(|it| it.relation.items[at].1).collect();
+            let span = all[all.len() - 1].spans[at];
+            let ty = self.common_column_type(&slots);
+            let ty =
+                ty.map_err(|types| no_common_type(span, "a column of a set operation", types))?;
+            for Selected { rows, relation, spans, .. } in &mut *all {
+                let slot = &mut relation.items[at].1;
+                *slot = self.in_type((*slot, spans[at]), ty, &mut rows.node.ops)?;
+            }
+        }
+        Ok(())
     }
 
     /// The result is a table if any branch is one.

@@ -4,7 +4,7 @@ use vltava_streams::weighted::planted;
 
 use super::special::{KeyedWorker, Recognizer, Special, StreamOver};
 use super::weighted::{TableChanges, TableJoinKind, TableSource, Upserts, Weighted};
-use super::{Aggregation, Column, JoinMethod, Node, Op, Slot, Slots, Source, Store, Top};
+use super::{Aggregation, Column, JoinMethod, Node, Op, Reading, Slot, Slots, Source, Store, Top};
 use crate::expr::Program;
 
 impl Node {
@@ -29,6 +29,26 @@ impl Node {
             _ => false,
         };
         is_derived && passes && self.inputs().into_iter().all(|it| it.only_grows(is_derived))
+    }
+
+    /// A stream each of whose records can be one of its weighted rows forever, if there is one.
+    pub(crate) fn kept_stream(&self, columns: &[Column]) -> Option<&str> {
+        let inputs = match &*self.source {
+            Source::Scan { topic, reading: Reading::Records, .. } => return Some(topic),
+            Source::Weighted(Weighted::Join(it)) if matches!(it.kind, TableJoinKind::Mark(_)) => {
+                vec![&it.inputs[0]]
+            }
+            Source::Weighted(Weighted::Over(it))
+                if it.calls.iter().all(|call| columns[call.result].places.is_none()) =>
+            {
+                vec![&it.input]
+            }
+            Source::Weighted(Weighted::Changes(_) | Weighted::Join(_)) | Source::Union { .. } => {
+                self.inputs()
+            }
+            _ => return None,
+        };
+        inputs.into_iter().find_map(|input| input.kept_stream(columns))
     }
 
     /// Whether a stream has windows, and also rows that do not wait for them.
@@ -59,6 +79,7 @@ impl Node {
             Source::Weighted(Weighted::Changes(it)) => vec![&it.input],
             Source::Weighted(Weighted::Join(it)) => it.inputs.iter().collect(),
             Source::Weighted(Weighted::Group(it)) => vec![&it.input],
+            Source::Weighted(Weighted::Subtotals(it)) => vec![&it.input],
             Source::Weighted(Weighted::Over(it)) => vec![&it.input],
             Source::Weighted(Weighted::Recent(it)) => vec![&it.input],
             Source::Special { special, .. } => match special {
@@ -135,6 +156,9 @@ impl Weighted {
                 group.key.iter().copied().collect(),
                 group.aggregates.iter().map(|it| it.result).collect(),
             ),
+            Self::Subtotals(it) => {
+                (it.key().into_iter().collect(), it.aggregates.iter().map(|it| it.input).collect())
+            }
             Self::Over(over) => {
                 (over.input.slots(columns), over.calls.iter().map(|it| it.result).collect())
             }
@@ -150,6 +174,7 @@ impl Weighted {
             Self::Changes(it) => (&mut it.input, it.store.as_mut()),
             Self::Join(it) => return (&mut it.inputs, Some(&mut it.store)),
             Self::Group(it) => (&mut it.input, Some(&mut it.store)),
+            Self::Subtotals(it) => (&mut it.input, Some(&mut it.store)),
             Self::Over(it) => (&mut it.input, Some(&mut it.store)),
             Self::Recent(it) => (&mut it.input, Some(&mut it.store)),
         };

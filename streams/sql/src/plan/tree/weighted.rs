@@ -12,6 +12,7 @@ pub(crate) enum Weighted {
     Changes(TableChanges),
     Join(TableJoin),
     Group(TableGroup),
+    Subtotals(Subtotals),
     Over(TableOver),
     Recent(Recent),
 }
@@ -53,6 +54,8 @@ pub(crate) struct TableJoin {
     pub(crate) conditions: Vec<Program>,
     /// Of a mark join without `conditions`.
     pub(crate) inequality: Option<Inequality>,
+    /// The side that has at most one row for each key, if only one is known to.
+    pub(crate) unique_side: Option<usize>,
     pub(crate) store: Store,
 }
 
@@ -82,6 +85,29 @@ pub(crate) struct TableGroup {
     pub(crate) key: Vec<Slot>,
     pub(crate) aggregates: Vec<AggregateCall>,
     pub(crate) store: Store,
+}
+
+/// The states of some aggregates of a later group: see [`crate::plan::subtotals`]. It has a row for each
+/// combination of the exact values of its keys. Each state replaces the input of its aggregate.
+#[derive(Clone)]
+pub(crate) struct Subtotals {
+    pub(crate) input: Node,
+    /// They compute the group's keys and the inputs. A row that fails there is an error only if it is joined.
+    pub(crate) steps: Vec<(Slot, Program)>,
+    /// What the joins need, and the keys of the group. The latter are NULL for rows that have failed.
+    pub(crate) join_keys: Vec<Slot>,
+    pub(crate) group_keys: Vec<Slot>,
+    /// Why its rows have failed, or NULL.
+    pub(crate) failure: Slot,
+    pub(crate) aggregates: Vec<AggregateCall>,
+    pub(crate) store: Store,
+}
+
+impl Subtotals {
+    /// The columns that identify a row.
+    pub(crate) fn key(&self) -> Vec<Slot> {
+        [&self.join_keys[..], &self.group_keys, &[self.failure]].concat()
+    }
 }
 
 /// Each row, with the results of the window functions that have the same partitions and order.

@@ -13,7 +13,7 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
 use vltava_sql::{
-    Catalog, DIALECT, FIRST_DIALECT, Fallback, Plan, StatementOrigin, TopicInfo, parse,
+    Catalog, FIRST_DIALECT, Fallback, Plan, SECOND_DIALECT, StatementOrigin, TopicInfo, parse,
 };
 use vltava_streams::REASON_HEADER;
 use vltava_streams::log_access::schemas::NoSchema;
@@ -102,7 +102,7 @@ impl Case {
             options,
             query,
             is_table,
-            dialect: DIALECT,
+            dialect: SECOND_DIALECT,
             question: String::new(),
         };
         case.write_records(is_timed, grace);
@@ -129,7 +129,7 @@ impl Case {
             options: options.to_owned(),
             query: query.to_owned(),
             is_table,
-            dialect: DIALECT,
+            dialect: SECOND_DIALECT,
             question: String::new(),
         }
     }
@@ -241,7 +241,7 @@ impl Case {
         let expected = normalized(expected);
         self.dialect = FIRST_DIALECT;
         let first = (&format!("in dialect 1: {pipeline}"), self.run_pipeline(&pipeline));
-        self.dialect = DIALECT;
+        self.dialect = SECOND_DIALECT;
         for (text, rows) in
             [first, (&pipeline, self.run_pipeline(&pipeline)), (&query, self.run_query(&query))]
         {

@@ -10,7 +10,9 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
-use vltava_sql::{Catalog, Declaration, Fallback, Plan, Sample, TopicInfo, parse};
+use vltava_sql::{
+    Catalog, Choices, Declaration, Fallback, Plan, Sample, StatementOrigin, TopicInfo, parse,
+};
 use vltava_streams::log_access::schemas::NoSchema;
 
 use super::Checked;
@@ -22,6 +24,7 @@ const START: Timestamp = Timestamp(1_704_067_200_000);
 pub(super) struct Record {
     pub(super) offset: i64,
     time: Timestamp,
+    /// An empty one is a null.
     pub(super) key: String,
     pub(super) value: Option<String>,
 }
@@ -37,17 +40,19 @@ pub(super) struct Topic {
     pub(super) partitions: Vec<Partition>,
     pub(super) id: TopicId,
     pub(super) is_marked: bool,
-    declaration: Option<Declaration>,
+    pub(super) declaration: Option<Declaration>,
 }
 
 #[derive(Clone)]
 pub(super) struct Log {
     pub(super) topics: BTreeMap<String, Topic>,
+    pub(super) dialect: u16,
     /// The wall clock.
     pub(super) now: Timestamp,
     /// The timestamp of the last record. Each record has a later one, unless it is late.
     newest: Timestamp,
     created_topics: u128,
+    pub(super) choices: Option<Choices>,
 }
 
 impl Catalog for Log {
@@ -56,12 +61,20 @@ impl Catalog for Log {
         Some(TopicInfo { partitions: topic.partitions.len() as i32, is_table: topic.is_marked })
     }
 
+    fn choices(&self) -> Option<Choices> {
+        self.choices.clone()
+    }
+
     fn topic_names(&self) -> Vec<String> {
         self.topics.keys().cloned().collect()
     }
 
     fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
         Ok(self.topics.get(name).and_then(|topic| topic.declaration.clone()))
+    }
+
+    fn origin(&self) -> StatementOrigin {
+        StatementOrigin { dialect: self.dialect, ..StatementOrigin::NEW }
     }
 
     /// The fields of the random rows. All other topics are declared.
@@ -77,8 +90,14 @@ impl Catalog for Log {
 impl Log {
     /// Creates a topic for each `CREATE TABLE` in `declarations`.
     pub(super) fn new(declarations: &str, partitions: usize) -> Self {
-        let mut log =
-            Self { topics: BTreeMap::new(), now: START, newest: START, created_topics: 0 };
+        let mut log = Self {
+            topics: BTreeMap::new(),
+            dialect: StatementOrigin::NEW.dialect,
+            now: START,
+            newest: START,
+            created_topics: 0,
+            choices: None,
+        };
         for statement in parse(declarations).unwrap() {
             let Statement::CreateTable(create) = statement else { panic!("{statement:?}") };
             log.create(&create.name.text, partitions).declaration =
@@ -227,7 +246,8 @@ fn last_by_key<'a>(records: impl Iterator<Item = &'a Record>) -> impl Iterator<I
 fn batch(records: &[Record]) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, None);
     for Record { time, key, value, .. } in records {
-        builder.append(*time, Some(key.as_bytes()), value.as_ref().map(String::as_bytes), &[]);
+        let key = Some(key.as_bytes()).filter(|key| !key.is_empty());
+        builder.append(*time, key, value.as_ref().map(String::as_bytes), &[]);
     }
     let fields = BatchFields { base_offset: Offset(records[0].offset), ..BatchFields::default() };
     builder.build(&fields).unwrap()

@@ -1,13 +1,16 @@
-//! A pipeline over tables equals its query and PostgreSQL, whatever the history. Only `port` needs a broker.
+//! A pipeline over tables equals its query and PostgreSQL, whatever the history. Only `port` and `typed` need
+//! a broker.
 
 mod history;
 mod log;
+pub(crate) mod materialized;
 mod pipeline;
 pub(crate) mod port;
 pub(crate) mod random;
 pub(crate) mod rows;
 mod statements;
 pub(crate) mod tpch;
+pub(crate) mod typed;
 
 /// Runs statements in one session of PostgreSQL, and returns the first column of their rows.
 pub(crate) type Postgres<'a> = dyn FnMut(&str) -> Result<Vec<String>, String> + 'a;

@@ -37,17 +37,18 @@ impl Pipeline {
     }
 
     /// Most of these have pages of two rows.
-    pub(super) fn with_small_steps(
-        query: &str,
-        log: &Log,
-        mut random: ChaCha8Rng,
-    ) -> Checked<Self> {
-        let mut pipeline = Self::start(plan(query, log)?, log, random.random_range(1..4))?;
+    pub(super) fn with_small_steps(query: &str, log: &Log, random: ChaCha8Rng) -> Checked<Self> {
+        Self::of_plan(plan(query, log)?, log, random)
+    }
+
+    /// The same for any statement that writes the table `results`.
+    pub(super) fn of_plan(plan: Plan, log: &Log, mut random: ChaCha8Rng) -> Checked<Self> {
+        let mut pipeline = Self::start(plan, log, random.random_range(1..4))?;
         pipeline.stepper.set_page_rows(*[2, 2, 2, 5, 1000].choose(&mut random).unwrap());
         Ok(Self { batch_records: random.random_range(1..5), random, ..pipeline })
     }
 
-    fn start(plan: Plan, log: &Log, internal_partitions: i32) -> Checked<Self> {
+    pub(super) fn start(plan: Plan, log: &Log, internal_partitions: i32) -> Checked<Self> {
         let program = plan.topology("p", None).build()?;
         if !plan.writes.is_table || program.has_cycle() {
             return Err("its result is a stream, or its tasks form a cycle".into());
@@ -165,6 +166,11 @@ impl Pipeline {
 
     pub(super) fn failing_rows(&self) -> u64 {
         self.stepper.failing_rows()
+    }
+
+    /// Whether any row has ever failed.
+    pub(super) fn has_errors(&self) -> bool {
+        self.last_error.is_some()
     }
 
     pub(super) fn check_that_no_row_fails(&self) -> Checked {

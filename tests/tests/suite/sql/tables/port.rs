@@ -115,7 +115,7 @@ fn cell(name: &str, value: Option<&str>) -> String {
 
 /// A value of any type in the binary format.
 #[derive(Debug)]
-struct Binary<'a>(&'a [u8]);
+pub(super) struct Binary<'a>(&'a [u8]);
 
 impl<'a> FromSql<'a> for Binary<'a> {
     fn from_sql(_: &Type, raw: &'a [u8]) -> Result<Self, Box<dyn Error + Sync + Send>> {

@@ -10,7 +10,7 @@ use vltava_streams::weighted::plant;
 use super::history::{self, Event, INVALID, STREAM, TOPICS};
 use super::log::Log;
 use super::pipeline::Pipeline;
-use super::rows::{as_json, compare, compare_with_postgres};
+use super::rows::{as_json, compare_with_postgres};
 use super::statements::{self, ours, theirs};
 use super::{Checked, Postgres};
 
@@ -207,7 +207,8 @@ impl Case {
         }
         let queried =
             log.query(&ours(&self.statement)).map_err(|it| format!("as a query: {it}"))?;
-        compare("the query", &rows, &queried)?;
+        // A pipeline of dialect 2 shows the keys of its groups without trailing zeros, unlike its query.
+        compare_with_postgres(&rows, &queried).map_err(|it| format!("with the query: {it}"))?;
         pipeline.compare_with_a_new_one(log)?;
         pipeline.check_that_rereading_changes_nothing(log, "declared")?;
         Ok(has_rows)

@@ -11,7 +11,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
 
-const GRAMMAR: &str = include_str!("statements.grammar");
+pub(super) const GRAMMAR: &str = include_str!("statements.grammar");
 
 /// The text for Vltava.
 pub(super) fn ours(statement: &str) -> String {
@@ -30,20 +30,26 @@ fn without(statement: &str, side: usize) -> String {
 
 /// The subqueries of a random statement that can run alone, the innermost first, and then the statement.
 pub(super) fn generate(random: &mut ChaCha8Rng) -> Vec<String> {
+    generate_from(GRAMMAR, "query", random)
+}
+
+/// The same for a rule of any grammar. Its relations are those of the rules `query` and `table`.
+pub(super) fn generate_from(grammar: &str, rule: &str, random: &mut ChaCha8Rng) -> Vec<String> {
     let depth = *[0, 0, 1, 1, 1, 2].choose(random).unwrap();
-    let mut generator = Generator { random, queries: Vec::new() };
-    generator.query(depth);
+    let mut generator = Generator { grammar, random, queries: Vec::new() };
+    generator.query(rule, depth);
     generator.queries
 }
 
 struct Generator<'a> {
+    grammar: &'a str,
     random: &'a mut ChaCha8Rng,
     queries: Vec<String>,
 }
 
 impl Generator<'_> {
-    fn query(&mut self, depth: u32) -> String {
-        let query = self.expand("query", depth);
+    fn query(&mut self, rule: &str, depth: u32) -> String {
+        let query = self.expand(rule, depth);
         self.queries.push(query.clone());
         query
     }
@@ -54,12 +60,12 @@ impl Generator<'_> {
         }
         if rule == "R" {
             return if depth > 0 && self.queries.len() < 3 && self.random.random_ratio(2, 3) {
-                format!("({})", self.query(depth - 1))
+                format!("({})", self.query("query", depth - 1))
             } else {
                 self.expand("table", 0)
             };
         }
-        let (_, lines) = GRAMMAR.split_once(&format!("\n{rule}:\n")).expect(rule);
+        let (_, lines) = self.grammar.split_once(&format!("\n{rule}:\n")).expect(rule);
         let lines = lines.lines().map_while(|line| line.strip_prefix("  "));
         let choices: Vec<_> = lines.flat_map(|line| line.split(" | ")).collect();
         let mut pieces = choices.choose(self.random).unwrap().split('<');

@@ -4,7 +4,7 @@ use super::super::tpch_source::{QUERIES, TABLES, query, tables};
 use super::log::Log;
 use super::pipeline::Pipeline;
 use super::rows::{as_json, compare, compare_with_postgres};
-use super::{Checked, Postgres};
+use super::{Checked, Postgres, materialized};
 
 const CAPTURE: &str = "CREATE TEMP TABLE captured (id serial, change text);
     CREATE INDEX ON lineitem (l_partkey);
@@ -76,7 +76,7 @@ fn load(postgres: &mut Postgres<'_>) {
     }
 }
 
-/// Compares each pipeline with PostgreSQL after each round, and at the end with its query.
+/// Compares each pipeline and each view with PostgreSQL after each round, and at the end with its query.
 pub(crate) fn check(postgres: &mut Postgres<'_>) {
     let numbers = numbers("all");
     let mut log = Log::new(TABLES, 3);
@@ -99,12 +99,24 @@ pub(crate) fn check(postgres: &mut Postgres<'_>) {
 }
 
 fn check_query(query: &str, logs: &[Log], results: &[Vec<String>]) -> Checked {
-    let mut last = logs.last().unwrap().clone();
+    let last = logs.last().unwrap();
     let result = results.last().unwrap();
     if result.iter().all(|row| row.contains(": null")) || *result == results[0] {
         return Err("its result in PostgreSQL is empty, or has not changed".into());
     }
-    let mut pipeline = Pipeline::new(query, &logs[0])?;
+    let pipeline = Pipeline::new(query, &logs[0])?;
+    let view = Pipeline::start(materialized::plan(query, &logs[0], 1, true)?, &logs[0], 1)?;
+    let mut last = last.clone();
+    last.dialect = vltava_sql::DIALECT;
+    let queried = last.query(query)?;
+    // A pipeline of dialect 2 shows the keys of its groups without trailing zeros.
+    compare_with_postgres(&follow(pipeline, logs, results)?, &queried)?;
+    let rows = follow(view, logs, results).map_err(|error| format!("as a view, {error}"))?;
+    Ok(compare("the query", &rows, &queried)?)
+}
+
+/// Runs a statement through all rounds, and then deletes all rows. Returns those of the last round.
+fn follow(mut pipeline: Pipeline, logs: &[Log], results: &[Vec<String>]) -> Checked<Vec<String>> {
     let mut rows = Vec::new();
     for (log, expected) in logs.iter().zip(results) {
         pipeline.take_steps(log, 4)?;
@@ -113,6 +125,6 @@ fn check_query(query: &str, logs: &[Log], results: &[Vec<String>]) -> Checked {
         pipeline.check_that_no_row_fails()?;
         compare_with_postgres(&rows, expected)?;
     }
-    compare("the query", &rows, &last.query(query)?)?;
-    pipeline.check_that_no_row_remains(&mut last)
+    pipeline.check_that_no_row_remains(&mut logs.last().unwrap().clone())?;
+    Ok(rows)
 }

@@ -23,6 +23,7 @@ use crate::lower::weighted::bag::{
 use crate::lower::weighted::pack;
 use crate::plan::tree::weighted::{Edge, OverCall, OverFunction};
 use crate::plan::tree::{Slot, SortKey};
+use crate::rules::Rules;
 use crate::value::encoding::{read_integer, write_integer};
 use crate::value::{
     Arena, Failure, Interval, Value, read_value, with_arena, write_sort_key, write_value,
@@ -62,7 +63,12 @@ pub(super) struct Partition {
 
 impl Functions {
     /// With `is_forever`, no row leaves a frame without a start.
-    pub(super) fn new(calls: Vec<OverCall>, order: &[SortKey], is_forever: bool) -> Self {
+    pub(super) fn new(
+        calls: Vec<OverCall>,
+        order: &[SortKey],
+        is_forever: bool,
+        rules: Rules,
+    ) -> Self {
         let distance = calls.iter().find_map(OverCall::distance);
         let mut inputs = 1;
         let all = calls.into_iter().zip(0..).map(|(call, number)| {
@@ -70,9 +76,14 @@ impl Functions {
             let only_grows = is_forever && call.frame[0] == Edge::Unbounded;
             inputs += call.inputs.len();
             let aggregator = match call.function {
-                OverFunction::Aggregate { function, is_distinct } => {
-                    Some(Aggregator { number, function, is_distinct, only_grows })
-                }
+                OverFunction::Aggregate { function, is_distinct } => Some(Aggregator {
+                    number,
+                    function,
+                    is_distinct,
+                    takes_states: false,
+                    only_grows,
+                    keeps_spelling: rules.keeps_spellings,
+                }),
                 _ => None,
             };
             Function { call, input, aggregator }

@@ -46,7 +46,8 @@ impl Lowering<'_> {
         let keep_ms = self.tree.options.keep.map(|keep| keep.as_millis() as i64);
         let keep_ms =
             keep_ms.into_iter().chain(range_ms.map(|it| it.saturating_add(LATENESS_MS))).min();
-        let functions = Arc::new(Functions::new(calls, &plan.order, keep_ms.is_none()));
+        let functions =
+            Arc::new(Functions::new(calls, &plan.order, keep_ms.is_none(), self.tree.rules));
         let results: Vec<_> = functions.results().collect();
         let carried = needed.iter().copied().filter(|slot| !results.contains(slot));
         let (records, input) =

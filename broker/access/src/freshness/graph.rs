@@ -1,0 +1,164 @@
+//! Finds the statements whose results reach a topic, from the metadata alone.
+
+use std::collections::{HashMap, HashSet};
+
+use vltava_metadata::image::TopicImage;
+use vltava_metadata::statements::{Fence, Phase, Statement, base_name};
+use vltava_metadata::{ClusterVersion, MetadataImage};
+use vltava_protocol::ids::TopicId;
+
+/// Everything in the metadata on which the freshness of a topic depends.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub(super) struct Graph {
+    /// Each statement follows those that write its inputs.
+    pub(super) statements: Vec<Member>,
+    /// The topic and then the inputs of the statements, each with its number of partitions.
+    pub(super) topics: Vec<(TopicId, i32)>,
+    /// Whether the topic is a materialized view.
+    pub(super) is_view: bool,
+    pub(super) halt: Option<Halt>,
+    /// Whether all nodes know the requests of a wait, as they do from cluster version 7 on.
+    pub(super) can_wait: bool,
+}
+
+/// A statement of a [`Graph`].
+#[derive(PartialEq, Eq, Debug)]
+pub(super) struct Member {
+    pub(super) fence: Fence,
+    /// The indexes of the statements that write its inputs.
+    pub(super) writers: Vec<usize>,
+}
+
+/// A statement that will not continue by itself.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Halt {
+    /// Its index in the graph.
+    pub(super) statement: usize,
+    pub(super) cause: Cause,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Cause {
+    Paused,
+    Restoring,
+    /// With the name of the topic.
+    DeletedInput(String),
+    /// With the reason, which may quote a record.
+    Stopped(String),
+}
+
+impl Graph {
+    /// The graph of the statements that write a topic, and of all before them.
+    pub(super) fn of_topic(image: &MetadataImage, topic: &TopicImage) -> Self {
+        let mut search = Search::new(image);
+        // A rebuild writes to its table only once it has taken the place of its statement.
+        let writers = image.statements.iter();
+        for writer in
+            writers.filter(|(name, it)| it.phase != Phase::Dropping && base_name(name) == *name)
+        {
+            let (name, statement) = (writer.0.as_str(), &**writer.1);
+            for output in &statement.uses.writes {
+                search.writers.entry(output).or_default().push((name, statement));
+            }
+            search.routers.extend(statement.uses.prefix.as_ref().map(|_| (name, statement)));
+        }
+        search.graph.is_view = image.materialized_view(&topic.name).is_some();
+        search.add_topic(topic);
+        search.add_statements(search.writers_of(&topic.name));
+        search.finish()
+    }
+
+    /// The graph of one statement, as if no other wrote its inputs.
+    pub(super) fn of_statement(image: &MetadataImage, name: &str, statement: &Statement) -> Self {
+        let mut search = Search::new(image);
+        search.add_statements(vec![(name, statement)]);
+        search.finish()
+    }
+}
+
+/// A statement with its name.
+type Named<'i> = (&'i str, &'i Statement);
+
+/// A depth-first search. It does not recurse, because a chain can have thousands of statements.
+struct Search<'i> {
+    image: &'i MetadataImage,
+    /// The statements by the topics that they name, and those that choose a topic for each record.
+    writers: HashMap<&'i str, Vec<Named<'i>>>,
+    routers: Vec<Named<'i>>,
+    /// Each statement that was visited, with its index once it is in the graph.
+    indexes: HashMap<&'i str, Option<usize>>,
+    topics: HashSet<TopicId>,
+    graph: Graph,
+}
+
+impl<'i> Search<'i> {
+    fn new(image: &'i MetadataImage) -> Self {
+        let graph = Graph { can_wait: image.version >= ClusterVersion::V7, ..Graph::default() };
+        let (writers, routers, indexes, topics) = Default::default();
+        Self { image, writers, routers, indexes, topics, graph }
+    }
+
+    fn writers_of(&self, topic: &str) -> Vec<Named<'i>> {
+        let mut writers = self.writers.get(topic).cloned().unwrap_or_default();
+        writers.extend(self.routers.iter().filter(|(_, it)| it.uses.writes_to(topic)));
+        writers
+    }
+
+    fn add_topic(&mut self, topic: &TopicImage) {
+        if self.topics.insert(topic.id) {
+            self.graph.topics.push((topic.id, topic.partitions.len() as i32));
+        }
+    }
+
+    /// Adds these statements, each after all that are before it. The controller rejects cycles.
+    fn add_statements(&mut self, mut stack: Vec<Named<'i>>) {
+        while let Some((name, statement)) = stack.pop() {
+            let inputs = statement.uses.reads.keys();
+            let writers: Vec<_> = inputs.flat_map(|input| self.writers_of(input)).collect();
+            match self.indexes.get(name) {
+                None => {
+                    self.indexes.insert(name, None);
+                    stack.push((name, statement));
+                    stack.extend(writers.iter().filter(|it| !self.indexes.contains_key(it.0)));
+                }
+                Some(None) => {
+                    let index = self.graph.statements.len();
+                    let writers =
+                        writers.iter().filter_map(|it| *self.indexes.get(it.0)?).collect();
+                    self.graph.statements.push(Member { fence: statement.fence(name), writers });
+                    self.indexes.insert(name, Some(index));
+                    self.add_inputs(index, statement);
+                }
+                Some(Some(_)) => {}
+            }
+        }
+    }
+
+    fn add_inputs(&mut self, index: usize, statement: &Statement) {
+        let (image, uses) = (self.image, &statement.uses);
+        for input in uses.reads.keys() {
+            // A view that still has the records of an earlier topic with this name differs from its query.
+            let kept = uses.starts.get(input).filter(|it| uses.is_view && !it.follows_deletion);
+            if let Some(topic) =
+                image.topic(input).filter(|it| kept.is_none_or(|start| start.id == it.id))
+            {
+                self.add_topic(topic);
+            } else {
+                let cause = Cause::DeletedInput(input.clone());
+                self.graph.halt.get_or_insert(Halt { statement: index, cause });
+            }
+        }
+    }
+
+    fn finish(self) -> Graph {
+        let Self { image, graph, .. } = self;
+        let paused = image.paused_pipelines();
+        let halt_of = |(statement, member): (usize, &Member)| {
+            let is_paused = paused.contains(&member.fence.name);
+            let cause = image.is_restoring().then_some(Cause::Restoring);
+            Some(Halt { statement, cause: cause.or(is_paused.then_some(Cause::Paused))? })
+        };
+        let halt = graph.statements.iter().enumerate().find_map(halt_of);
+        Graph { halt: graph.halt.clone().or(halt), ..graph }
+    }
+}

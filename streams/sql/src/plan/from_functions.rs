@@ -1,0 +1,56 @@
+//! The names of the functions of `FROM`, and how they are called.
+
+use crate::ast::{self, Name};
+use crate::error::{SqlError, SqlState};
+
+/// Each function, with its use.
+pub(super) const FUNCTIONS: [(&str, &str); 15] = [
+    (
+        "table",
+        "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'] [, message => 'name'])",
+    ),
+    ("changes", "CHANGES(topic [, message => 'name'])"),
+    ("message", "MESSAGE(topic, 'name')"),
+    ("timed", "TIMED(topic, time)"),
+    (
+        "tumble",
+        "TUMBLE(topic, time, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
+    ),
+    (
+        "hop",
+        "HOP(topic, time, slide, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
+    ),
+    ("session", "SESSION(topic, time, gap)"),
+    ("unnest", "FROM orders o, UNNEST(o.items) AS item"),
+    ("seal", "SEAL(topic, 'secret', field, …)"),
+    ("unseal", "UNSEAL(topic, 'secret', field, …)"),
+    ("silence", "SILENCE(topic, key, INTERVAL '5 minutes')"),
+    (
+        "rate_limit",
+        "RATE_LIMIT(topic, rows per second [, burst => 10] [, excess => 'topic' | wait => 1000])",
+    ),
+    ("clusters", "CLUSTERS(topic, feature, …, k => 5)"),
+    ("association_rules", "ASSOCIATION_RULES(topic, time, size, items [, item => 'sku'])"),
+    ("worker", "WORKER(name, topic, key)"),
+];
+
+/// Rejects a call in an expression if its function exists only in `FROM`.
+pub(super) fn check_scalar(call: &ast::Call) -> Result<(), SqlError> {
+    let Name { text, span } = &call.name;
+    let (function, bound) = text.rsplit_once('_').unwrap_or((text, ""));
+    let is_window = |name| ["tumble", "hop", "session"].contains(&name);
+    let (message, help) = match FUNCTIONS.iter().find(|it| it.0 == text) {
+        Some((name, usage)) => {
+            let from = if usage.starts_with("FROM") { "" } else { "FROM " };
+            let group = if is_window(name) { ", and GROUP BY window_start" } else { "" };
+            let message = format!("{} is a function of FROM", name.to_uppercase());
+            (message, format!("write {from}{usage}{group}"))
+        }
+        None if is_window(function) && ["start", "end"].contains(&bound) => {
+            let help = format!("write window_{bound}, with {} in FROM", function.to_uppercase());
+            (format!("there is no function {text}"), help)
+        }
+        None => return Ok(()),
+    };
+    Err(SqlError::new(*span, message, help).with_state(SqlState::FeatureNotSupported))
+}

@@ -1,0 +1,310 @@
+//! Reads that wait. No test here sleeps, or repeats a read until it has the expected result.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, sync_channel};
+
+use kafka_protocol::messages::DeleteTopicsRequest;
+use postgres::Client;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use rdkafka::producer::Producer;
+use serde_json::json;
+use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::{
+    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Release, Shared, Suite, Tested,
+    eventually, now_ms, requests,
+};
+
+use super::sessions::{TIMEOUT, code, connect, connect_with_notices, hold_row, options, run};
+use crate::suite::BINARY;
+use crate::suite::security::permissions::{ALL, GROUP, READ, Rules, TOPIC};
+use crate::suite::security::{PASSWORD, new_user};
+
+pub(super) fn add(suite: &mut Suite) {
+    let broker = &Shared::new(2, || {
+        Broker::start(options().set("sql.dialect", "3").set("streams.niceness", "0"))
+    });
+    suite.add_with(broker, view_that_cannot_be_fresh_fails_and_says_why);
+    suite.add_with(broker, failing_rows_fail_each_view_that_does_not_skip_them);
+    suite.add_with(broker, output_of_a_pipeline_warns_of_all_before_it);
+    suite.add_with(broker, flush_and_own_writes_wait_for_an_open_transaction).takes(2, 30);
+    suite.add_with(broker, session_reads_its_row_behind_the_commits_of_others).takes(2, 20);
+    suite.add(read_only_warns_before_finalizing).takes(2, 20);
+    suite.add(chain_of_views_has_each_write_at_once).takes(3, 60);
+}
+
+/// A connection of a user who may create statements, with its notices.
+struct Owner {
+    user: String,
+    client: Client,
+    notices: Receiver<String>,
+}
+
+impl Owner {
+    fn new(broker: &Broker) -> Tested<Self> {
+        let user = new_user(broker)?;
+        Rules::of(broker, &user)?.allow(TOPIC, ALL)?;
+        Rules::of(broker, &user)?.allow(GROUP, ALL)?;
+        Self::connect(broker, user)
+    }
+
+    fn connect(broker: &Broker, user: String) -> Tested<Self> {
+        let (client, notices) = connect_with_notices(broker, &user)?;
+        Ok(Self { user, client, notices })
+    }
+
+    /// Runs each statement as its own transaction.
+    fn execute(&mut self, statements: &str) -> Tested {
+        statements.split(';').try_for_each(|it| run(&mut self.client, it).map(drop))
+    }
+
+    /// The rows and the warnings of a query.
+    fn read(&mut self, query: &str) -> Tested<(Vec<String>, String)> {
+        self.notices.try_iter().for_each(drop);
+        Ok((run(&mut self.client, query)?, self.notices.try_iter().collect()))
+    }
+
+    /// The rows of a query that must not warn.
+    fn rows(&mut self, query: &str) -> Tested<Vec<String>> {
+        let (rows, warnings) = self.read(query)?;
+        assert_eq!(warnings, "", "{query}");
+        Ok(rows)
+    }
+}
+
+/// The SQLSTATE and the message of a statement that must fail.
+fn failure(client: &mut Client, text: &str) -> String {
+    let error = client.batch_execute(text).expect_err(text);
+    let error = error.as_db_error().expect(text);
+    format!("{} {}", error.code().code(), error.message())
+}
+
+fn view_that_cannot_be_fresh_fails_and_says_why(broker: &Broker) -> Tested {
+    let mut owner = Owner::new(broker)?;
+    owner.execute(
+        "CREATE TABLE pay (id int PRIMARY KEY, n int);
+         CREATE MATERIALIZED VIEW big AS SELECT id, n FROM pay WHERE n > 1;
+         CREATE MATERIALIZED VIEW shared AS SELECT count(*) AS n FROM big;
+         INSERT INTO pay VALUES (1, 1), (2, 2);
+         REFRESH MATERIALIZED VIEW CONCURRENTLY shared",
+    )?;
+    let user = new_user(broker)?;
+    Rules::of(broker, &user)?.allow_on(TOPIC, "shared", READ)?;
+    let mut reader = Owner::connect(broker, user)?;
+    let select = "SELECT n FROM shared";
+    reader.execute("BEGIN READ ONLY; FLUSH; FLUSH public.shared; COMMIT")?;
+    assert_eq!(reader.rows(select)?, ["1"]);
+    assert_eq!(code(reader.client.batch_execute("FLUSH big")), "42P01");
+    assert_eq!(code(owner.client.batch_execute("REFRESH MATERIALIZED VIEW pay")), "0A000");
+    assert_eq!(code(owner.client.batch_execute("SET vltava.max_staleness = 'soon'")), "22023");
+
+    owner.execute("PAUSE PIPELINE big")?;
+    let paused = "shared is not up to date: the materialized view big is paused";
+    let hidden = "shared is not up to date: a statement on which it depends is paused";
+    assert_eq!(failure(&mut owner.client, select), format!("55000 {paused}"));
+    assert_eq!(failure(&mut owner.client, "FLUSH"), "55000 big is not up to date: it is paused");
+    assert_eq!(failure(&mut reader.client, select), format!("55000 {hidden}"));
+    reader.execute("SET vltava.max_staleness = 'any'")?;
+    assert_eq!(reader.read(select)?, (vec!["1".to_owned()], hidden.to_owned()));
+
+    let http = Sql::at(broker.admin()).logged_in(&owner.user, PASSWORD);
+    http.reject(select, paused)?;
+    http.reject("SET vltava.max_staleness = 0", "the statements that follow")?;
+    let body = json!({ "sql": format!("SET vltava.max_staleness = 'any'; {select}") });
+    let lines = http.request("POST /sql", &body.to_string())?.body;
+    assert!(lines.contains(paused) && lines.contains(r#"{"end":"#), "{lines}");
+
+    owner.execute("INSERT INTO pay VALUES (3, 3); RESUME PIPELINE big")?;
+    assert_eq!(owner.rows(select)?, ["2"]);
+    let delete = DeleteTopicsRequest::default().with_topic_names(vec![requests::topic_name("pay")]);
+    RawClient::connect(broker.bootstrap())?
+        .call(5, &delete.with_timeout_ms(requests::TIMEOUT_MS))?;
+    assert!(failure(&mut owner.client, select).ends_with("big reads pay, which was deleted"));
+    Ok(())
+}
+
+fn failing_rows_fail_each_view_that_does_not_skip_them(broker: &Broker) -> Tested {
+    let (mut owner, mut kafka) = (Owner::new(broker)?, RawClient::connect(broker.bootstrap())?);
+    owner.execute(
+        "CREATE TABLE parts (id int PRIMARY KEY, n int);
+         CREATE MATERIALIZED VIEW ratios AS SELECT id, div(6, n) AS ratio FROM parts;
+         CREATE MATERIALIZED VIEW strict AS SELECT count(*) AS n FROM ratios;
+         CREATE MATERIALIZED VIEW lax WITH (on_error = 'skip') AS SELECT count(*) AS n FROM ratios;
+         INSERT INTO parts VALUES (1, 0), (2, 2)",
+    )?;
+    let cause = "is incomplete: the materialized view ratios has 1 failing row; the topic \
+        ratios.errors has the reasons";
+    assert_eq!(failure(&mut owner.client, "SELECT n FROM strict"), format!("22000 strict {cause}"));
+    assert_eq!(owner.read("SELECT n FROM lax")?, (vec!["1".to_owned()], format!("lax {cause}")));
+    let skipping = "SET LOCAL vltava.on_error = 'skip'; SELECT n FROM strict";
+    assert_eq!(owner.read(skipping)?, (vec!["1".to_owned()], format!("strict {cause}")));
+    owner.execute("INSERT INTO parts VALUES (1, 1)")?;
+    assert_eq!(owner.rows("SELECT n FROM strict")?, ["2"]);
+
+    // The record of a stream is never replaced.
+    let topic = requests::create_topic(&mut kafka, "clicks", 1, &[])?;
+    let mut produce =
+        |value| requests::produce(&mut kafka, &topic, RawBatch::of_value(value, now_ms()).encode());
+    produce(r#"{"k":1}"#)?;
+    owner.execute(&format!(
+        "CREATE MATERIALIZED VIEW clicked AS SELECT k, count(*) AS n FROM \"{topic}\" GROUP BY k"
+    ))?;
+    produce(r#"{"k":1}"#)?;
+    assert_eq!(owner.rows("FLUSH clicked; SELECT n FROM clicked")?, ["2"]);
+    produce("no JSON")?;
+    assert!(failure(&mut owner.client, "FLUSH clicked").contains("it has 1 failing row"));
+    Ok(())
+}
+
+/// Creates the table `NAME`, and two pipelines that lead to `NAME_copy`. The first has the option.
+fn create_pipelines(owner: &mut Owner, name: &str, option: &str) -> Tested {
+    owner.execute(&format!(
+        "CREATE TABLE {name} (id int PRIMARY KEY, n int);
+         CREATE PIPELINE {name}_up WITH ({option}) AS INSERT INTO {name}_ratios
+           SELECT id, div(6, n) AS ratio FROM {name};
+         CREATE PIPELINE {name}_down AS INSERT INTO {name}_copy SELECT id, ratio FROM {name}_ratios"
+    ))
+}
+
+fn output_of_a_pipeline_warns_of_all_before_it(broker: &Broker) -> Tested {
+    let mut owner = Owner::new(broker)?;
+    create_pipelines(&mut owner, "few", "state_limit = '4 KiB'")?;
+    owner.execute("INSERT INTO few VALUES (1, 0), (2, 2); FLUSH few_copy")?;
+    let select = "SELECT ratio FROM few_copy";
+    let (rows, warning) = owner.read(select)?;
+    assert!(
+        rows == ["3"] && warning.contains("the pipeline few_up has 1 failing row"),
+        "{warning}"
+    );
+
+    let rows: Vec<_> = (3..1000).map(|id| format!("({id}, 1)")).collect();
+    owner.execute(&format!("INSERT INTO few VALUES {}", rows.join(", ")))?;
+    for text in ["FLUSH few_copy", select] {
+        let warning = owner.read(text)?.1;
+        let is_stopped =
+            warning.starts_with("few_copy is not up to date: the pipeline few_up has stopped");
+        assert!(is_stopped && warning.contains("state_limit"), "{text}: {warning}");
+    }
+    Ok(())
+}
+
+fn read_only_warns_before_finalizing() -> Tested {
+    let broker = Broker::start(Release::Second.options(options()))?;
+    let mut owner = Owner::new(&broker)?;
+    create_pipelines(&mut owner, "old", "repartition = true")?;
+    assert_eq!(failure(&mut owner.client, "FLUSH"), "0A000 FLUSH needs cluster version 7");
+    owner.execute("INSERT INTO old VALUES (1, 0)")?;
+    let select = "SELECT ratio FROM old_copy";
+    eventually("the row fails", || {
+        Ok(owner.read(select)?.1.contains("the pipeline old_up has 1 failing row"))
+    })?;
+    owner.execute("PAUSE PIPELINE old_up")?;
+    assert_eq!(owner.read(select)?.1, "old_copy is not up to date: the pipeline old_up is paused");
+    Ok(())
+}
+
+fn flush_and_own_writes_wait_for_an_open_transaction(broker: &Broker) -> Tested {
+    let (mut writer, mut other) = (Owner::new(broker)?, Owner::new(broker)?);
+    writer.execute(
+        "CREATE TABLE blocked (id int PRIMARY KEY);
+         CREATE MATERIALIZED VIEW counted AS SELECT count(*) AS n FROM blocked",
+    )?;
+    let producer = hold_row(broker, "blocked", 0)?;
+    writer.execute("INSERT INTO blocked VALUES (1)")?;
+    let select = "SELECT n FROM counted";
+    assert_eq!(other.rows(select)?, ["0"], "it does not wait for the writes of others");
+    for text in ["FLUSH counted", "SELECT id FROM blocked"] {
+        let limited = format!("SET LOCAL statement_timeout = 200; {text}");
+        assert_eq!(code(writer.client.batch_execute(&limited)), "57014", "{text}");
+    }
+    // Another connection of the user has the same writes.
+    let mut pooled = connect(broker, &writer.user)?;
+    assert!(failure(&mut pooled, select).starts_with("55000 counted is not up to date: an open"));
+    producer.commit_transaction(TIMEOUT)?;
+    assert_eq!(other.rows("FLUSH counted; SELECT n FROM counted")?, ["2"]);
+    assert_eq!(writer.rows("SELECT count(*) FROM blocked")?, ["2"]);
+    Ok(())
+}
+
+/// Runs the rounds of a test. During each, another thread runs `write` with the number of the round.
+fn under_load(
+    mut client: Client,
+    write: impl Fn(i32) -> String + Send,
+    rounds: i32,
+    mut test: impl FnMut(i32) -> Tested,
+) -> Tested {
+    let scale = std::env::var("VLTAVA_TEST_SCALE").map_or(Ok(1), |it| it.parse())?;
+    std::thread::scope(|scope| {
+        let (begin, begun) = sync_channel(0);
+        let load =
+            scope.spawn(move || begun.iter().try_for_each(|it| client.batch_execute(&write(it))));
+        let mut rounds = (1..=rounds * scale).take_while(move |round| begin.send(*round).is_ok());
+        let result = rounds.try_for_each(&mut test);
+        drop(rounds);
+        load.join().map_err(|_| "the load has panicked")??;
+        result
+    })
+}
+
+fn session_reads_its_row_behind_the_commits_of_others(broker: &Broker) -> Tested {
+    let (mut owner, other) = (Owner::new(broker)?, Owner::new(broker)?);
+    owner.execute(
+        "CREATE TABLE busy (id int PRIMARY KEY); CREATE INDEX ON busy;
+         CREATE TABLE busy2 (id int PRIMARY KEY)",
+    )?;
+    let lookup = owner.client.prepare("SELECT id FROM busy WHERE id = $1")?;
+    let write = |id| format!("INSERT INTO busy VALUES (-{id}); INSERT INTO busy2 VALUES ({id})");
+    under_load(other.client, write, 50, |id| {
+        owner.execute(&format!("INSERT INTO busy VALUES ({id})"))?;
+        assert_eq!(owner.client.query(&lookup, &[&id])?.len(), 1, "row {id}");
+        Ok(())
+    })
+}
+
+fn chain_of_views_has_each_write_at_once() -> Tested {
+    let configure = |it: BrokerOptions, _| {
+        // On a busy machine, tasks with a low priority could exceed the time limit of a read.
+        let it = it.postgres().set("streams.niceness", "0");
+        it.set("num.partitions", "2").set("sql.dialect", "3")
+    };
+    let cluster = Cluster::start_with(BINARY, 3, configure)?;
+    let nodes = cluster.brokers().iter().map(|it| Owner::connect(it, "anyone".to_owned()));
+    let mut nodes = nodes.collect::<Tested<Vec<_>>>()?;
+    nodes[0].execute(
+        "CREATE TABLE items (id int PRIMARY KEY, k int, n int);
+         CREATE MATERIALIZED VIEW kept AS SELECT id, k, n FROM items WHERE n > 0;
+         CREATE MATERIALIZED VIEW sums AS SELECT k, sum(n) AS total FROM kept GROUP BY k;
+         CREATE MATERIALIZED VIEW top AS SELECT k, max(total) AS total FROM sums GROUP BY k",
+    )?;
+    nodes.iter_mut().try_for_each(|node| node.execute("FLUSH top"))?;
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let mut rows = BTreeMap::new();
+    let other_keys =
+        |n| format!("INSERT INTO items VALUES ({}, {}, {n})", 100 + n % 7, 100 + n % 3);
+    under_load(connect(&cluster.brokers()[0], "anyone")?, other_keys, 12, |round| {
+        let (writer, id) = (random.random_range(0..3), random.random_range(0..8));
+        let (k, n) = (random.random_range(0..3), random.random_range(0..100));
+        if random.random_ratio(1, 5) {
+            rows.remove(&id);
+            nodes[writer].execute(&format!("DELETE FROM items WHERE id = {id}"))?;
+        } else {
+            rows.extend([(id, (k, n)), (id + 1, (k, round))]);
+            let values = format!("({id}, {k}, {n}), ({}, {k}, {round})", id + 1);
+            nodes[writer].execute(&format!("INSERT INTO items VALUES {values}"))?;
+        }
+        let mut sums = BTreeMap::new();
+        for (k, n) in rows.values().filter(|(_, n)| *n > 0) {
+            *sums.entry(k).or_insert(0) += n;
+        }
+        let expected: Vec<_> = sums.iter().map(|(k, total)| format!("{k} {total}")).collect();
+        let (reader, before) = match round % 3 {
+            0 => (writer, ""),
+            1 => ((writer + 1) % 3, "SET LOCAL vltava.max_staleness = 0;"),
+            _ => ((writer + 2) % 3, "FLUSH top;"),
+        };
+        let filter = if random.random() { "k IN (0, 1, 2)" } else { "k < 100" };
+        let select = format!("{before} SELECT k, total FROM top WHERE {filter} ORDER BY k");
+        assert_eq!(nodes[reader].read(&select)?.0, expected, "round {round}: {select}");
+        Ok(())
+    })
+}
