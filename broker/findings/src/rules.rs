@@ -251,6 +251,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     all.add("schemas", || schemas::all(nodes, commands));
     all.add("the placement of partitions", || placement::apart_inputs(nodes, commands));
     all.add("the upgrade", || not_finalized(nodes, commands, false));
+    all.add("the upgrade", || upgrade::old_dialect(nodes, commands));
     all.add("nodes", || nodes::cluster(nodes, down, commands));
     all.add("backups", || backups::all(nodes, commands));
     all.add("tiered storage", || tiering::all(nodes, commands));

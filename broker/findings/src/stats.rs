@@ -116,6 +116,8 @@ pub struct Observed {
     pub outage: Outage,
     /// It is set only for a caller, so its findings open no alert, and no other node gets them.
     pub exposure: Exposure,
+    /// The cluster could have dialect 3 of SQL, but has 2. Like `exposure`, it is set only for a caller.
+    pub has_old_dialect: bool,
 }
 
 /// What decides whether the finding about missing leaders explains another one.

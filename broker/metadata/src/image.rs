@@ -38,6 +38,7 @@ pub const SCHEMAS_TOPIC: &str = "_schemas";
 
 mod access;
 mod contradiction;
+mod dialect;
 mod floors;
 mod ids;
 mod kind;
@@ -49,6 +50,7 @@ mod tiering;
 
 pub use crate::security::acl::AUDIT_TOPIC;
 pub use contradiction::Contradiction;
+pub(crate) use dialect::SQL_DIALECT;
 pub(crate) use floors::floor_at;
 pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, is_loss_between, keeps_metadata, skip_schema_ids};
 pub use kind::TopicKind;
@@ -623,6 +625,10 @@ impl MetadataImage {
             return Err(Contradiction::Version { had: self.version, got: version });
         }
         self.has_scaled_limits |= version >= ClusterVersion::V6 && self.brokers.is_empty();
+        let reaches_v7 = self.version < ClusterVersion::V7 && version >= ClusterVersion::V7;
+        if reaches_v7 && !self.brokers.is_empty() {
+            self.keep_old_dialect();
+        }
         self.version = version;
         Ok(())
     }

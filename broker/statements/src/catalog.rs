@@ -16,8 +16,8 @@ use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::ast::CreatePipeline;
 use vltava_sql::{
-    Catalog, Choices, DatabaseTable, Declaration, FIRST_DIALECT, SECOND_DIALECT, Sample, SqlError,
-    StatementOrigin, TopicInfo, TopicSize, View,
+    Catalog, Choices, DatabaseTable, Declaration, FIRST_DIALECT, Sample, SqlError, StatementOrigin,
+    TopicInfo, TopicSize, View,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
@@ -87,12 +87,9 @@ impl SqlAccess<'_> {
         }
     }
 
-    /// The dialect of queries and new statements. The setting has no effect before cluster version 7.
+    /// The dialect of queries and new statements.
     pub fn dialect(self) -> u16 {
-        if self.node().metadata.image().version < ClusterVersion::V7 {
-            return SECOND_DIALECT;
-        }
-        self.0.live_config().sql_dialect as u16
+        self.node().metadata.image().sql_dialect(&self.0.live_config())
     }
 
     /// The visible topics that a name in SQL can mean: the one with that name, and those declared with it.

@@ -139,8 +139,8 @@ pub struct StatementOrigin {
 }
 
 impl StatementOrigin {
-    /// A new statement in a finalized cluster, with the default of the setting `sql.dialect`.
-    pub const NEW: Self = Self { dialect: SECOND_DIALECT, is_stored: false, is_finalized: true };
+    /// A new statement in a new cluster.
+    pub const NEW: Self = Self { dialect: DIALECT, is_stored: false, is_finalized: true };
 }
 
 /// The definition of a plain view.

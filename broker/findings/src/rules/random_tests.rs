@@ -211,6 +211,7 @@ fn no_finding_offers_a_command_that_loses_records() {
             node.groups.extend((0..GROUPS).map(group));
             // These are not deserialized.
             (node.observed.is_clock_wrong, node.observed.single_replicas) = (true, 1);
+            node.observed.has_old_dialect = true;
             let exposure = &mut node.observed.exposure;
             (exposure.tiered_without_backups, exposure.excluded_from_backups) = random.value();
             exposure.has_unenforced_acls = true;

@@ -283,6 +283,9 @@ rules! {
         "A node has been running a newer release for a week, but the cluster version was not \
          finalized. If finalizing was interrupted, the finding is a warning and appears \
          immediately. The same applies, without an alert, while `backup.interval.ms` has no effect.",
+    SqlDialectOutdated [Info]:
+        "Queries and new statements have dialect 2 of SQL, as after an upgrade, so there are no views. The \
+         finding opens no alert.",
 }
 
 #[cfg(test)]

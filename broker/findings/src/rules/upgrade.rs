@@ -1,4 +1,4 @@
-//! The reminder to finalize an upgrade.
+//! The reminders to finalize an upgrade, and then to select the new dialect of SQL.
 
 use vltava_metadata::ClusterVersion;
 
@@ -49,6 +49,24 @@ pub(crate) fn not_finalized(
             "Check that all nodes are upgraded. Without --dry-run, this ends the upgrade, and no \
              node can be downgraded:",
             commands.plain("cluster finalize --dry-run"),
+        )],
+        about: About::Cluster,
+    })
+}
+
+pub(super) fn old_dialect(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
+    nodes.iter().any(|node| node.observed.has_old_dialect).then(|| Finding {
+        level: Level::Info,
+        rule: Rule::SqlDialectOutdated,
+        title: "SQL has the dialect of release 1.1".to_owned(),
+        cause: "With sql.dialect=2, queries keep their results, but there are no views. In dialect 3, \
+                the division of integers truncates, and a compacted topic is read as its table."
+            .to_owned(),
+        // Not the command itself: it changes the results of queries.
+        steps: vec![step(
+            "Try your queries after SET vltava.dialect = 3, and then set sql.dialect=3 for the cluster. \
+             To see its settings:",
+            commands.plain("config describe cluster"),
         )],
         about: About::Cluster,
     })

@@ -470,8 +470,10 @@ config_table! {
     /// there is no limit. Not a Kafka setting.
     sql_cpu_percent: Option<i32> = unset("sql.cpu.percent").at_least(1);
     /// The dialect of SQL queries and of new statements. In dialect 3, typed values behave as in PostgreSQL,
-    /// and there are views. A stored statement keeps its dialect until it is rebuilt. Not a Kafka setting.
-    sql_dialect: i32 = key("sql.dialect", "2").between(2, 3).cluster_wide().since(ClusterVersion::V7);
+    /// and there are views. A stored statement keeps its dialect until it is rebuilt. An upgraded cluster
+    /// has 2 until you set 3. At run time, it can be set only for the whole cluster, and cannot be deleted.
+    /// Not a Kafka setting.
+    sql_dialect: i32 = key("sql.dialect", "3").between(2, 3).cluster_wide().since(ClusterVersion::V7);
     /// The disk space for the state of all SQL queries that exceed their memory. A query that needs more
     /// fails. Not a Kafka setting.
     sql_query_disk_bytes: i64 =

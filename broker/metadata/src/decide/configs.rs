@@ -19,7 +19,7 @@ use crate::config::resource::{
 use crate::config::topic::PLACEMENT_FOLLOWS;
 use crate::config::value::ConfigType;
 use crate::config::{BrokerConfig, TopicConfig, broker, topic, unsupported};
-use crate::image::MetadataImage;
+use crate::image::{MetadataImage, SQL_DIALECT};
 use crate::records::MetadataRecord;
 
 /// The maximum size of a resource's configuration, names and values together, in bytes. Kafka has no such
@@ -131,7 +131,8 @@ pub(super) fn alter(
     config: &BrokerConfig,
 ) -> Decision<()> {
     let had = current(image, &change.target);
-    let wanted = apply(&had, change)?;
+    let mut wanted = apply(&had, change)?;
+    protect_dialect(&had, change, &mut wanted)?;
     let bytes: usize = wanted.iter().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > CONFIG_BYTES_MAX {
         return Err(ControlError::ConfigTooLarge(CONFIG_BYTES_MAX));
@@ -229,6 +230,27 @@ fn apply(had: &Overrides, change: &ConfigChange) -> Result<Overrides, ControlErr
         set.insert(name.clone(), value);
     }
     Ok(set)
+}
+
+/// Ensures that queries change their dialect only on all nodes, and only if a request names the new one.
+fn protect_dialect(
+    had: &Overrides,
+    change: &ConfigChange,
+    wanted: &mut Overrides,
+) -> Result<(), ControlError> {
+    let is_wanted = wanted.contains_key(SQL_DIALECT);
+    let reason = match (&change.target, had.get(SQL_DIALECT)) {
+        (ConfigTarget::Broker(Some(_)), _) if is_wanted => "can be set only for the whole cluster",
+        (ConfigTarget::Broker(None), Some(dialect)) if !is_wanted => {
+            if change.replaces {
+                wanted.insert(SQL_DIALECT.to_owned(), dialect.clone());
+                return Ok(());
+            }
+            "cannot be deleted, because the results of queries could change: set it to 2 or 3"
+        }
+        _ => return Ok(()),
+    };
+    Err(ControlError::ConfigOperation(format!("{SQL_DIALECT} {reason}")))
 }
 
 /// The values of a list, or its default.

@@ -12,6 +12,7 @@ use vltava_findings::overview::{Cluster, Overview, ShownFinding};
 use vltava_findings::rules::{Commands, Finding, Level};
 use vltava_findings::stats::{NodeStats, Observed, Outage};
 use vltava_findings::verdict::{Verdict, obstacles};
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ids::{NodeId, PartitionIndex};
@@ -84,6 +85,9 @@ impl Collector {
             && self.access.metadata().may(Operation::Describe, Resource::Cluster)
         {
             part.observed.exposure = backups::exposure(&self.shared.node);
+            let image = self.shared.node.metadata.image();
+            part.observed.has_old_dialect = image.version >= ClusterVersion::V7
+                && image.sql_dialect(&self.access.live_config()) < vltava_sql::DIALECT;
         }
         let mut cluster = Cluster::new(parts, down, commands);
         if self.shared.node.live_config.get().backup_interval_ms > 0 {

@@ -76,7 +76,7 @@ fn statement(window: &str, [x, y]: [&str; 2], query: &str) -> String {
 }
 
 fn plan(text: &str, partitions: i32, has_first_dialect: bool) -> Plan {
-    let mut cluster = Cluster { has_first_dialect, ..Cluster::default() };
+    let mut cluster = Cluster { has_first_dialect, ..Cluster::second() };
     cluster.create("a").partitions = partitions;
     let plan = parse(text).and_then(|statements| cluster.plan(&statements[0]));
     plan.unwrap_or_else(|error| panic!("{}", error.render(text))).unwrap()

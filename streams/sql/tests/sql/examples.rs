@@ -6,7 +6,7 @@
 //! -- topic totals [partitions=3] [table] [compacted]
 //! -- schema orders-value avro|protobuf|json TEXT            encodes the records after it
 //! -- in orders [key=c1] [time=2024-01-01T10:00:00Z] [partition=1] [header.x=y] {"id":1}
-//! -- dialect 1|3                                            only for this block
+//! -- dialect 1|2|3                                          without it, the block holds in 2 and 3
 //! SELECT …;
 //! -- out [topic] [key=…] [time=…] [header.x=y] {"id":1}     each row; of a table, the final ones
 //! -- change …                                               instead: each record, in order
@@ -40,8 +40,8 @@ pub(crate) struct Example {
     pub(crate) cluster: Cluster,
 }
 
-/// The examples of all pages.
-pub(crate) fn all() -> Vec<Example> {
+/// The examples of all pages. Those that name no dialect get this one.
+pub(crate) fn all(dialect: &str) -> Vec<Example> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut pages = BTreeSet::new();
     for (directory, start) in [
@@ -55,11 +55,11 @@ pub(crate) fn all() -> Vec<Example> {
         pages.extend(names.map(|name| format!("{directory}/{name}")));
     }
     let examples_of =
-        |page: &String| read(page, &std::fs::read_to_string(root.join(page)).unwrap());
+        |page: &String| read(page, &std::fs::read_to_string(root.join(page)).unwrap(), dialect);
     pages.iter().flat_map(examples_of).collect()
 }
 
-fn read(page: &str, text: &str) -> Vec<Example> {
+fn read(page: &str, text: &str, dialect: &str) -> Vec<Example> {
     let mut examples = Vec::new();
     let mut cluster = Cluster::default();
     let mut is_in_table = false;
@@ -77,7 +77,7 @@ fn read(page: &str, text: &str) -> Vec<Example> {
         } else {
             continue;
         };
-        load(&mut cluster, &text);
+        load(&mut cluster, &text, dialect);
         examples.push(Example {
             place: format!("{page}:{number}"),
             text,
@@ -105,9 +105,10 @@ fn comments<'a>(text: &'a str, word: &str) -> Vec<&'a str> {
     text.lines().filter_map(|line| line.trim().strip_prefix(&start)).collect()
 }
 
-fn load(cluster: &mut Cluster, text: &str) {
-    cluster.has_first_dialect = comments(text, "dialect") == ["1"];
-    cluster.has_third_dialect = comments(text, "dialect") == ["3"];
+fn load(cluster: &mut Cluster, text: &str, dialect: &str) {
+    let dialect = comments(text, "dialect").pop().unwrap_or(dialect);
+    cluster.has_first_dialect = dialect == "1";
+    cluster.has_third_dialect = dialect == "3";
     // A declaration lasts for the rest of its page.
     for statement in parse(text).unwrap_or_default() {
         if let Statement::CreateTable(create) = statement
@@ -288,7 +289,17 @@ impl Example {
 
 #[test]
 fn examples_give_the_results_that_they_show() {
-    let examples = all();
+    check_all(&all("3"));
+}
+
+#[test]
+fn examples_that_name_no_dialect_also_hold_in_dialect_2() {
+    let mut examples = all("2");
+    examples.retain(|it| comments(&it.text, "dialect").is_empty());
+    check_all(&examples);
+}
+
+fn check_all(examples: &[Example]) {
     assert!(examples.len() > 100, "only {} examples found", examples.len());
     let failure =
         |it: &Example| Some(format!("{}\n{}\ngives:\n{}\n", it.place, it.text, it.check().err()?));
@@ -300,7 +311,7 @@ fn examples_give_the_results_that_they_show() {
 fn example_with_a_wrong_result_fails() {
     let check = |rest: &str| {
         let page = format!("```sql\n-- in t key=k {{\"a\":1}}\n-- in t {{\"a\":2}}\n{rest}\n```");
-        read("page", &page)[0].check()
+        read("page", &page, "3")[0].check()
     };
     assert_eq!(check("SELECT a FROM t;\n-- out {\"a\":2}\n-- out key=k {\"a\":1}"), Ok(()));
     for wrong in [

@@ -154,7 +154,7 @@ fn mutate_record(random: &mut ChaCha8Rng, record: &mut TestRecord) {
 fn mutated_statements_and_records_get_results_or_errors() {
     on_small_stack(|| {
         let (with_input, others): (Vec<_>, Vec<_>) =
-            examples::all().into_iter().partition(|example| example.text.contains("FROM "));
+            examples::all("3").into_iter().partition(|example| example.text.contains("FROM "));
         let mut ran = 0;
         let mut failures = Vec::new();
         let cases = cases(3000);

@@ -75,7 +75,7 @@ fn program(options: &str, query: &str) -> Program {
 }
 
 fn plan(options: &str, query: &str, has_first_dialect: bool) -> Plan {
-    let mut cluster = Cluster { has_first_dialect, ..Cluster::default() };
+    let mut cluster = Cluster { has_first_dialect, ..Cluster::second() };
     cluster.create("a");
     let text = format!("CREATE PIPELINE p {options} AS INSERT INTO out {query}");
     let plan = parse(&text).and_then(|statements| cluster.plan(&statements[0]));

@@ -16,7 +16,7 @@ pub(crate) fn plan(options: &str, query: &str) -> Plan {
 }
 
 pub(crate) fn plan_in(dialect: u8, options: &str, query: &str) -> Plan {
-    let mut cluster = Cluster { has_first_dialect: dialect == 1, ..Cluster::default() };
+    let mut cluster = Cluster { has_first_dialect: dialect == 1, ..Cluster::second() };
     for (topic, partitions) in [("a", 3), ("b", 3), ("wide", 5)] {
         cluster.create(topic).partitions = partitions;
     }

@@ -19,7 +19,7 @@ fn state_and_plans_of_tables_in_dialect_2_match_their_samples() {
 }
 
 fn check(mut samples: Samples, file: &str, has_first_dialect: bool) {
-    let mut cluster = Cluster { has_first_dialect, ..Cluster::default() };
+    let mut cluster = Cluster { has_first_dialect, ..Cluster::second() };
     cluster.create("a");
     cluster.create("b");
     // Each line has the name, the options and the query of a pipeline.

@@ -93,7 +93,7 @@ fn groups_of_a_table_show_a_row_that_still_exists() {
         let text = text.replace('$', "TABLE(t)").replace('#', "");
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut driver = pipeline(true, "", &text);
-        let mut cluster = Cluster::default();
+        let mut cluster = Cluster::second();
         cluster.create("t").partitions = 2;
         let (mut rows, mut results) = (BTreeMap::new(), BTreeMap::new());
         for step in 1..=120 {
@@ -138,7 +138,7 @@ fn groups_of_a_stream_show_one_of_their_records() {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
             let rows: Vec<_> = (0..25).map(|_| row(&mut random, has_others)).collect();
             let mut driver = pipeline(true, options, &text);
-            let mut cluster = Cluster::default();
+            let mut cluster = Cluster::second();
             for (at, row) in (0..).zip(&rows) {
                 let record = TestRecord::keyless(row.0.clone()).at(Timestamp(START.0 + at));
                 cluster.send("t", record.clone());

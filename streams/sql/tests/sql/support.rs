@@ -31,8 +31,8 @@ const NOW: Timestamp = Timestamp(START.0 + 12 * 3_600_000);
 pub(crate) const FORBIDDEN_SCHEMA: u32 = 403;
 pub(crate) const LIMITS: Limits = Limits { rows_max: 1000, bytes_max: 64 << 20 };
 
-/// Topics, and their records in the order in which they were written.
-#[derive(Clone, Default)]
+/// Topics, and their records in the order in which they were written. By default, it has dialect 3.
+#[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) topics: BTreeMap<String, TopicInfo>,
     pub(crate) records: Vec<(String, TestRecord)>,
@@ -50,6 +50,12 @@ pub(crate) struct Cluster {
     pub(crate) is_stored: bool,
     pub(crate) has_first_dialect: bool,
     pub(crate) has_third_dialect: bool,
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        Self { has_third_dialect: true, ..Self::second() }
+    }
 }
 
 /// A database to which nothing connects.
@@ -145,6 +151,24 @@ impl Catalog for Cluster {
 }
 
 impl Cluster {
+    /// An empty cluster with the dialect of release 1.1.
+    pub(crate) fn second() -> Self {
+        Self {
+            topics: BTreeMap::new(),
+            records: Vec::new(),
+            schemas: Vec::new(),
+            tables: Vec::new(),
+            indexes: Vec::new(),
+            sizes: BTreeMap::new(),
+            choices: None,
+            compacted: Vec::new(),
+            views: BTreeMap::new(),
+            is_stored: false,
+            has_first_dialect: false,
+            has_third_dialect: false,
+        }
+    }
+
     /// A topic, which is created with one partition if it does not exist.
     pub(crate) fn create(&mut self, topic: &str) -> &mut TopicInfo {
         self.topics.entry(topic.to_owned()).or_insert(TopicInfo { partitions: 1, is_table: false })

@@ -3,13 +3,29 @@
 use postgres::error::SqlState;
 use postgres::{Client, NoTls, SimpleQueryMessage};
 use vltava_tests::harness::sql::Sql;
-use vltava_tests::harness::{Broker, BrokerOptions, Suite, Tested, process, until};
+use vltava_tests::harness::{Broker, BrokerOptions, Release, Suite, Tested, process, until};
 
 use super::DEADLINE;
 use crate::suite::{BINARY, vltava};
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(sessions_and_pipelines_change_their_dialect_only_when_asked).takes(2, 40);
+    suite.add(upgraded_cluster_keeps_its_results_until_dialect_3_is_selected).takes(2, 40);
+}
+
+fn options() -> BrokerOptions {
+    BrokerOptions::new(BINARY).postgres().set("num.partitions", "1")
+}
+
+fn connect(broker: &Broker) -> Tested<Client> {
+    Ok(Client::connect(&format!("postgres://any@{}/vltava", broker.postgres()?), NoTls)?)
+}
+
+/// Runs a command that must succeed.
+fn run(broker: &Broker, command: &str) -> Tested {
+    let mut vltava = vltava();
+    vltava.args(command.split(' ')).arg("--bootstrap").arg(broker.bootstrap());
+    process::succeed(&mut vltava, b"", DEADLINE).map(drop)
 }
 
 fn value(client: &mut Client, query: &str) -> Tested<Option<String>> {
@@ -22,11 +38,9 @@ fn value(client: &mut Client, query: &str) -> Tested<Option<String>> {
 fn sessions_and_pipelines_change_their_dialect_only_when_asked() -> Tested {
     const HALF: &str = "SELECT round(n / 2, 1) FROM t WHERE id = 1";
     const PIPELINE: &str = "AS INSERT INTO halves SELECT id, round(n / 2, 1) AS half FROM t";
-    let options = BrokerOptions::new(BINARY).postgres().set("num.partitions", "1");
-    let broker = Broker::start(options.set("sql.dialect", "2"))?;
+    let broker = Broker::start(options().set("sql.dialect", "2"))?;
     let sql = Sql::at(broker.admin());
-    let mut port =
-        Client::connect(&format!("postgres://any@{}/vltava", broker.postgres()?), NoTls)?;
+    let mut port = connect(&broker)?;
     port.batch_execute("CREATE TABLE t (id int PRIMARY KEY, n int, old uuid); CREATE INDEX ON t")?;
     port.batch_execute("INSERT INTO t VALUES (1, 7, 'no uuid')")?;
     sql.run(&format!("CREATE PIPELINE p {PIPELINE}"))?;
@@ -45,8 +59,7 @@ fn sessions_and_pipelines_change_their_dialect_only_when_asked() -> Tested {
     port.batch_execute("RESET vltava.dialect")?;
     assert_eq!(value(&mut port, HALF)?.as_deref(), Some("3.5"));
 
-    let alter = ["config", "alter", "cluster", "--set", "sql.dialect=3", "--bootstrap"];
-    process::succeed(vltava().args(alter).arg(broker.bootstrap()), b"", DEADLINE)?;
+    run(&broker, "config alter cluster --set sql.dialect=3")?;
     assert_eq!(value(&mut port, HALF)?.as_deref(), Some("3.0"));
     assert_eq!(value(&mut port, "SELECT old FROM t")?.as_deref(), Some("no uuid"));
     port.batch_execute("SET vltava.dialect = 2")?;
@@ -68,4 +81,36 @@ fn sessions_and_pipelines_change_their_dialect_only_when_asked() -> Tested {
     until("the rebuild has replaced the row", || {
         Ok(value(&mut port, "SELECT half FROM halves")?.filter(|it| it == "3.0").map(drop))
     })
+}
+
+fn upgraded_cluster_keeps_its_results_until_dialect_3_is_selected() -> Tested {
+    const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 7)";
+    let check = |broker: &Broker, half: &str, has_remark: bool| -> Tested {
+        let found = value(&mut connect(broker)?, "SELECT round(n / 2, 1) FROM t")?;
+        assert_eq!(found.as_deref(), Some(half));
+        let overview =
+            Sql::at(broker.admin()).request("GET /console/api/overview?all=true", "")?.body;
+        assert_eq!(overview.contains("SqlDialectOutdated"), has_remark, "{overview}");
+        Ok(())
+    };
+    let new = Broker::start(options())?;
+    connect(&new)?.batch_execute(TABLE)?;
+    check(&new, "3.0", false)?;
+
+    let mut broker = Broker::start(Release::Second.options(options().stable_port()?))?;
+    connect(&broker)?.batch_execute(TABLE)?;
+    Release::Current.restart(&mut broker)?;
+    check(&broker, "3.5", false)?;
+    run(&broker, "cluster finalize")?;
+    check(&broker, "3.5", true)?;
+    let deleted = run(&broker, "config alter cluster --delete sql.dialect");
+    assert!(format!("{deleted:?}").contains("sql.dialect cannot be deleted"), "{deleted:?}");
+    broker.restart()?;
+    check(&broker, "3.5", true)?;
+    Sql::at(broker.admin()).reject("CREATE VIEW v AS SELECT n FROM t", "needs dialect 3")?;
+
+    run(&broker, "config alter cluster --set sql.dialect=3")?;
+    check(&broker, "3.0", false)?;
+    broker.restart()?;
+    check(&broker, "3.0", false)
 }

@@ -272,3 +272,50 @@ fn tiering_is_validated_and_remembered_until_the_topic_is_purged() {
     image.apply(image.applied, MetadataRecord::Purged { ids: vec![id] }).unwrap();
     assert!(!image.uses_tiering());
 }
+
+#[test]
+fn dialect_changes_only_when_a_request_names_it() {
+    let version = |version| MetadataRecord::Version { version };
+    let broker = || MetadataRecord::Broker {
+        node: 1,
+        host: "one".into(),
+        port: 1,
+        rack: None,
+        version: ClusterVersion::V7,
+        listeners: std::collections::BTreeMap::new(),
+        external: None,
+    };
+    let replay = |records: Vec<MetadataRecord>| {
+        let mut image = MetadataImage::default();
+        for record in records {
+            image.apply(image.applied, record).unwrap();
+        }
+        image
+    };
+    let dialect = |image: &MetadataImage| {
+        let dialect = image.sql_dialect(&config());
+        assert_eq!(replay(image.snapshot().collect()).sql_dialect(&config()), dialect);
+        dialect
+    };
+    assert_eq!(dialect(&replay(vec![version(ClusterVersion::V7), broker()])), 3);
+    for first in [ClusterVersion::FIRST, ClusterVersion::V6] {
+        assert_eq!(dialect(&replay(vec![version(first), broker()])), 2);
+        let mut image = replay(vec![version(first), broker(), version(ClusterVersion::V7)]);
+        for (node, replaces, operation, is_accepted, expected) in [
+            (None, false, Some(ConfigOperation::Delete), false, 2),
+            (None, true, None, true, 2),
+            (Some(NodeId(1)), false, Some(set("3")), false, 2),
+            (None, false, Some(set("3")), true, 3),
+            (None, false, Some(ConfigOperation::Delete), false, 3),
+            (None, true, Some(set("2")), true, 2),
+        ] {
+            let operations = Vec::from_iter(operation.map(|it| (SQL_DIALECT, it)));
+            let result = decide(&mut image, ConfigTarget::Broker(node), replaces, &operations);
+            assert_eq!(
+                (result.is_ok(), dialect(&image)),
+                (is_accepted, expected),
+                "{operations:?}"
+            );
+        }
+    }
+}

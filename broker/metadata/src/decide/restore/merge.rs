@@ -9,6 +9,7 @@ use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 use vltava_storage::ids::ReplicaId;
 
 use super::{Source, in_phase, rejection, unusable};
+use crate::ClusterVersion;
 use crate::config::BrokerConfig;
 use crate::config::key::shown;
 use crate::config::layers::{ConfigSource, Overrides};
@@ -74,6 +75,12 @@ pub(super) fn merge(
         if let Some(record) = merger.translate(record)? {
             merger.push(record)?;
         }
+    }
+    if source.version < ClusterVersion::V7 && image.version >= ClusterVersion::V7 {
+        // As an upgrade, a restore does not change the results of queries.
+        merger.target.keep_old_dialect();
+        let config = Overrides::clone(&merger.target.cluster_config);
+        merger.push(MetadataRecord::BrokerConfig { node: None, config })?;
     }
     if merger.target.topics().any(|topic| topic.was_tiered) {
         let urls: Vec<_> = [&restore.url].into_iter().chain(&*source.sources).cloned().collect();

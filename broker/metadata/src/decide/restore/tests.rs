@@ -284,6 +284,23 @@ fn added_partition_begins_after_those_of_all_sources() {
 }
 
 #[test]
+fn restored_cluster_has_the_dialect_of_its_source() {
+    let mut rng = ChaCha8Rng::seed_from_u64(0);
+    let finalize = || [Record::Version { version: ClusterVersion::V7 }];
+    let new = |name: &str| {
+        let mut image = cluster(name, 1);
+        image.version = ClusterVersion::V7;
+        image
+    };
+    for (source, dialect) in
+        [(cluster("source", 1), 2), (with(cluster("source", 1), finalize()), 2), (new("source"), 3)]
+    {
+        let image = restored(new("target"), &source, None, &mut rng);
+        assert_eq!(image.sql_dialect(&config(&[])), dialect);
+    }
+}
+
+#[test]
 fn restore_of_one_topic_omits_the_others_and_all_pipelines() {
     let mut rng = ChaCha8Rng::seed_from_u64(0);
     let source = random_source(&mut rng);

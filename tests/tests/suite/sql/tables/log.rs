@@ -92,7 +92,7 @@ impl Log {
     pub(super) fn new(declarations: &str, partitions: usize) -> Self {
         let mut log = Self {
             topics: BTreeMap::new(),
-            dialect: StatementOrigin::NEW.dialect,
+            dialect: vltava_sql::SECOND_DIALECT,
             now: START,
             newest: START,
             created_topics: 0,
