@@ -76,5 +76,5 @@ SELECT * FROM ASSOCIATION_RULES(orders, _time, INTERVAL '1 minute', items, item 
 
 CREATE PIPELINE alike AS INSERT INTO groups
 SELECT * FROM CLUSTERS(
-  (SELECT items / orders AS items_an_order, ln(cents / items) AS price FROM TABLE(customers)),
+  (SELECT items::numeric / orders AS items_an_order, ln(cents / items) AS price FROM TABLE(customers)),
   items_an_order, price, k => 3);

@@ -324,7 +324,11 @@ impl<'a> Converter<'a> {
             }
             Their::Tuple(items) => {
                 let span = self.all(items.first())?.first().map(|it| it.span).unwrap_or_default();
-                Err(lacks(span, "row value", "leave the parentheses out, or write ARRAY[a, b]"))
+                Err(lacks(
+                    span,
+                    "row value",
+                    "leave the parentheses out, or write jsonb_build_array(a, b)",
+                ))
             }
             other => self.keyword_call(other),
         }

@@ -13,7 +13,8 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Interleaving, Limits, Mode, Run, RunError, Step};
 use vltava_sql::{
-    Catalog, FIRST_DIALECT, Fallback, Plan, SECOND_DIALECT, StatementOrigin, TopicInfo, parse,
+    Catalog, DIALECT, FIRST_DIALECT, Fallback, Plan, SECOND_DIALECT, StatementOrigin, TopicInfo,
+    parse,
 };
 use vltava_streams::REASON_HEADER;
 use vltava_streams::log_access::schemas::NoSchema;
@@ -231,7 +232,7 @@ impl Case {
         rows.into_values().flatten().collect()
     }
 
-    /// Compares PostgreSQL's rows with those of the pipeline in both dialects, and of the finished query.
+    /// Compares PostgreSQL's rows with those of the pipeline in each dialect, and of the finished query.
     pub(super) fn check(mut self, expected: &[String]) -> Result<(), String> {
         let pipeline = format!(
             "CREATE PIPELINE p WITH ({}) AS INSERT INTO results {}",
@@ -239,12 +240,12 @@ impl Case {
         );
         let query = self.query.clone();
         let expected = normalized(expected);
-        self.dialect = FIRST_DIALECT;
-        let first = (&format!("in dialect 1: {pipeline}"), self.run_pipeline(&pipeline));
-        self.dialect = SECOND_DIALECT;
-        for (text, rows) in
-            [first, (&pipeline, self.run_pipeline(&pipeline)), (&query, self.run_query(&query))]
-        {
+        let of_query = self.random.random_range(SECOND_DIALECT..=DIALECT);
+        let pipelines = (FIRST_DIALECT..=DIALECT).map(|dialect| (dialect, &pipeline));
+        for (dialect, text) in pipelines.chain([(of_query, &query)]) {
+            self.dialect = dialect;
+            let rows = if *text == query { self.run_query(text) } else { self.run_pipeline(text) };
+            let text = format!("in dialect {dialect}: {text}");
             let rows = normalized(&rows.map_err(|error| format!("{text}\n{error}"))?);
             if rows != expected {
                 let only = |a: &[String], b: &[String]| {
