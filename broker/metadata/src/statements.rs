@@ -101,6 +101,7 @@ pub struct Uses {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schemas: BTreeMap<String, u32>,
     /// The declarations of its inputs when it was created, by the names in its text. Since cluster version 6.
+    /// In dialect 3, a plain one for its own table says that a user had declared that table.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tables: BTreeMap<String, String>,
     /// What it has learned from the records of its inputs, by their topics. Since cluster version 6.

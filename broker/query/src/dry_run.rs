@@ -105,9 +105,7 @@ impl Topics {
             results.lacks_rows |= lacks_rows;
             results.rows.extend(row.filter(|_| !lacks_rows).cloned());
         }
-        if let Some(table) = plan.declaration()
-            && self.declaration(&table.topic).is_ok_and(|old| old.is_none_or(|it| it.is_derived()))
-        {
+        if let Some(table) = plan.declaration() {
             self.tables.insert(table.topic.clone(), table.clone());
         }
         self.results.values_mut().for_each(|results| results.rows.sort_by_key(|row| row.time));

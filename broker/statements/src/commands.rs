@@ -125,6 +125,7 @@ impl SqlAccess<'_> {
             return Err(self.denied(&permission, span_of(&permission.name, create, &plan)));
         }
         let mut outputs = missing_outputs(&image, &new.uses, create, &plan)?;
+        let mut notes = self.check_declaration(&image, create, (&new.uses, &plan))?;
         let mut preview = None;
         if let Some(old) = old {
             self.require(Operation::Delete, name)?;
@@ -133,6 +134,7 @@ impl SqlAccess<'_> {
             let preview = preview.insert(self.preview(create, old, &plan, new.dialect).await?);
             let note =
                 "To keep its state, it keeps the plan and the rules for schemas of release 1.0.";
+            preview.notes.append(&mut notes);
             preview.notes.extend(keeps_dialect.then(|| note.to_owned()));
             preview.notes.extend(self.dialect_notes(create, samples, old, (dialect, &plan)).await);
         }
@@ -153,9 +155,8 @@ impl SqlAccess<'_> {
             Some(_) => {}
             None => self.check_unused(&image, name).await?,
         }
-        let mut notes = [creation_notes(&outputs), plan.notes()].concat();
-        let author = self.0.clone();
-        let bound = plan.clone();
+        notes.extend([creation_notes(&outputs), plan.notes()].concat());
+        let (author, bound) = (self.0.clone(), plan.clone());
         notes.extend(blocking(move || exposure_warnings(&author, &bound)).await?);
         new.uses.schemas.extend(self.register_schema(create, &plan).await?);
         if create.view.is_none() {
@@ -594,7 +595,7 @@ fn missing_outputs(
         )));
     }
     let topic = |name: &String| {
-        let topic = declared(output_topic(uses, name), plan);
+        let topic = declared(output_topic(uses, name), uses, plan.declaration());
         // Rejected records are few.
         if *name == plan.writes.errors { NewTopic { partitions: 1, ..topic } } else { topic }
     };

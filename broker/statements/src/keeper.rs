@@ -36,7 +36,7 @@ use vltava_streams::log_access::{Position, TopicIdPartition};
 
 use super::differences::TableUpdate;
 use super::requests::{ask, ask_coordinator};
-use super::results::{OldRows, declaration_of, redeclare};
+use super::results::{OldRows, check_new_views, declaration_of, redeclare};
 use super::system;
 use crate::stream_port::offsets;
 
@@ -133,7 +133,7 @@ async fn delete_group(node: &Arc<Node>, fence: &Fence) -> Result<(), String> {
 async fn switch_if_caught_up(
     node: &Arc<Node>,
     fence: &Fence,
-    rebuild: &Statement,
+    rebuild: &Arc<Statement>,
 ) -> Result<(), String> {
     // If it does not run, its own status says why.
     let Some(pipeline) = node.pipelines.get(&fence.name) else { return Ok(()) };
@@ -154,6 +154,7 @@ async fn switch_if_caught_up(
             "it has caught up, but the switch needs all nodes, and node {down} is down"
         ));
     }
+    check_new_views(node, &fence.name, rebuild).await?;
     let begun = node.controller.change_statement(&|image| begin_switch(image, fence)).await;
     begun.map(drop).map_err(|error| format!("cannot begin the switch: {error}"))
 }
@@ -219,10 +220,12 @@ async fn switch(node: &Arc<Node>, fence: &Fence) -> Result<(), String> {
     let (rows, table) = topics_of(&image, rebuild).map_err(|error| failed(&error))?;
 
     let declaration = declaration_of(node, rebuild).await.map_err(|error| failed(&error))?;
+    let declare = |rows| redeclare(node, fence, (&rebuild.uses, declaration.as_ref()), rows);
+    // The types come before the rows, for the readers that are created meanwhile. The key comes after them.
+    declare(OldRows::Kept).await.map_err(|error| failed(&error))?;
     let update = TableUpdate { access: system(node), fence, rebuild, rows, table };
     let ends = update.run().await.map_err(|error| failed(&error))?;
-    let declared = redeclare(node, fence, (&rebuild.uses, declaration.as_ref()), OldRows::Replaced);
-    declared.await.map_err(|error| failed(&error))?;
+    declare(OldRows::Replaced).await.map_err(|error| failed(&error))?;
 
     delete_group(node, fence).await?;
     let cleared = node.controller.clear_statement(&|image| delete_state(image, fence)).await;

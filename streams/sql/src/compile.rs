@@ -433,7 +433,9 @@ impl Plan {
             let texts: Vec<_> = columns.iter().map(|it| (&it.text, &it.ty)).collect();
             let message = options.message.as_ref().map(|name| &name.text);
             let written = plan.output_schema().map(|it| it.schema.text());
-            let tables: Vec<_> = plan.tables().values().map(ToString::to_string).collect();
+            let inputs =
+                plan.tables().values().filter(|it| plan.writes.topic.as_ref() != Some(&it.topic));
+            let tables: Vec<_> = inputs.map(ToString::to_string).collect();
             (&plan.schemas, texts, message, written, tables, plan.samples())
         });
         let cause = match () {
@@ -500,7 +502,7 @@ impl Plan {
     }
 
     /// The declaration with the types and the key of its table. Only a statement of dialect 3 has one, and
-    /// only if it writes a table to a topic.
+    /// only if it writes a table to a topic that no user has declared.
     pub fn declaration(&self) -> Option<&Declaration> {
         self.tree.uses.result.as_ref()
     }

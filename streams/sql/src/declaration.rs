@@ -132,7 +132,7 @@ impl Declaration {
         }
         let Some((option, values)) = OPTIONS.iter().find(|it| name.text.eq_ignore_ascii_case(it.0))
         else {
-            let help = "the options are topic, envelope, decimals, key_format, uuids, other_columns and rows";
+            let help = "the options are topic, envelope, decimals, key_format and uuids";
             return Err(SqlError::new(
                 name.span,
                 format!("a table has no option {}", name.text),

@@ -106,6 +106,12 @@ impl Rules {
         }
     }
 
+    /// Whether a table is read and written as a declaration says. Earlier dialects ignore a derived one, so
+    /// their results do not change when the writer of the table moves to dialect 3.
+    pub(crate) fn applies(self, table: &Declaration) -> bool {
+        self.declares_results || !table.is_derived()
+    }
+
     /// The plans of one dialect, for the language of the same or another one.
     fn of(plan: u16, language: u16) -> Self {
         Self {
@@ -167,9 +173,10 @@ impl Declaration {
             let value = Expr { kind: ExprKind::Text("checked".to_owned()), span };
             create.options.push((Name { text: "uuids".to_owned(), span }, value));
         }
-        let table = Self::new(&create)?.by_hand();
+        Self::check_written_options(&create)?;
+        let table = Self::new(&create)?;
         if table.has_new_types() && !rules.has_typed_values {
-            let message = "a table needs dialect 3 for arrays, checked UUIDs, the type any and its new options";
+            let message = "a table needs dialect 3 for arrays, checked UUIDs and the type any";
             let help = "write jsonb or text, or select dialect 3 with the setting sql.dialect";
             return Err(
                 SqlError::new(span, message, help).with_state(SqlState::FeatureNotSupported)

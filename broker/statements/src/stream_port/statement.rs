@@ -16,6 +16,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicName;
 
 use super::{CHANGELOG_CONFIG, access, create, new_topic};
+use crate::results::{declaration_of, declared};
 
 /// 16 MiB. Only complete segments are compacted, and a query reads every record that is not.
 const TABLE_SEGMENT_BYTES: &str = "16777216";
@@ -73,8 +74,13 @@ impl Running {
         if !uses.writes_to(&name) || uses.is_view {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
-        let owner = self.owner(node)?;
+        let owner = self.owner(node.clone())?;
         let mut topic = output_topic(uses, &name);
+        if uses.table.as_ref() == Some(&topic.name) {
+            // Binding needs the schema registry, which may be between two leaders.
+            let result = declaration_of(&node, &self.statement).await;
+            topic = declared(topic, uses, result.or(Err(ErrorCode::LeaderNotAvailable))?.as_ref());
+        }
         topic.partitions = partitions.unwrap_or(topic.partitions);
         match owner.create_topics(vec![topic], false).await.remove(0) {
             Ok(_) | Err(ControlError::Exists(_)) => Ok(()),

@@ -1,7 +1,9 @@
 //! The declarations that statements derive for their own tables.
 
-use super::{BYTES_MAX, Declaration, RECORD_PARTS};
-use crate::ast::TypeName;
+use std::collections::BTreeMap;
+
+use super::{ANY, BYTES_MAX, Declaration, RECORD_PARTS};
+use crate::ast::{CreateTable, Name, TypeName};
 use crate::error::{Span, SqlError, SqlState};
 
 /// The option that distinguishes such a declaration from one that a user has written.
@@ -54,10 +56,16 @@ impl Declaration {
         self.options.contains(&DERIVED)
     }
 
-    /// The same declaration, as that of a user.
-    pub(crate) fn by_hand(mut self) -> Self {
-        self.options.remove(&DERIVED);
-        self
+    /// Rejects the options of a derived declaration in the statement of a user. Plans rely on them, and only
+    /// the planner can know that they are true.
+    pub(crate) fn check_written_options(create: &CreateTable) -> Result<(), SqlError> {
+        for (Name { text, span }, _) in &create.options {
+            if [DERIVED, OTHER_COLUMNS, ONE_ROW].iter().any(|it| text.eq_ignore_ascii_case(it.0)) {
+                let message = format!("only the result of a statement has the option {text}");
+                return Err(SqlError::new(*span, message, "remove it"));
+            }
+        }
+        Ok(())
     }
 
     /// Whether the table has at most one row.
@@ -73,5 +81,17 @@ impl Declaration {
             self.options.remove(&ONE_ROW);
         }
         self
+    }
+
+    /// The columns of `old` that this declaration reads in another way, each with its new type if it stays.
+    pub fn changed_columns(&self, old: &Self) -> BTreeMap<String, Option<String>> {
+        let [own, others] = [self, old].map(|it| it.columns().collect::<BTreeMap<_, _>>());
+        let [own_rest, others_rest] = [self, old].map(|it| (!it.has_all_columns()).then_some(ANY));
+        let changed = own.keys().chain(others.keys()).filter_map(|name| {
+            let before = others.get(name).map(String::as_str).or(others_rest)?;
+            let now = own.get(name).map(String::as_str).or(own_rest);
+            (now != Some(before)).then(|| ((*name).to_owned(), now.map(str::to_owned)))
+        });
+        changed.collect()
     }
 }

@@ -125,13 +125,15 @@ pub(crate) struct Cast {
     /// Whether the type of the value is known, so that PostgreSQL's rules apply. A time without an offset is
     /// then in UTC. That of a JSON field could be in any zone.
     pub(crate) is_typed: bool,
+    /// Whether it fails instead of changing a value, as by rounding.
+    is_exact: bool,
     /// The type of the elements, if the value is known to be an array.
     elements: Option<Type>,
 }
 
 impl From<Type> for Cast {
     fn from(to: Type) -> Self {
-        Self { to, is_array: false, is_typed: false, elements: None }
+        Self { to, is_array: false, is_typed: false, is_exact: false, elements: None }
     }
 }
 
@@ -145,6 +147,11 @@ impl Cast {
     /// The same cast for values that are known to be results of another one.
     pub(crate) fn after(self, source: Self) -> Self {
         Self { is_typed: true, elements: source.is_array.then_some(source.to), ..self }
+    }
+
+    /// The same cast for values that were written with its type.
+    pub(crate) fn exact(self) -> Self {
+        Self { is_exact: true, ..self }
     }
 
     /// Whether it gives PostgreSQL's text of an array.
@@ -180,7 +187,14 @@ impl Cast {
             }
             _ => value,
         };
-        self.to.cast(value, is_try, arena)
+        let cast = self.to.cast(value, is_try, arena)?;
+        if self.is_exact && !is_unchanged(value, cast) {
+            return Err(Failure::new(format_args!(
+                "the value was written with another type than {self}: rebuild the statement that has \
+                 the old type"
+            )));
+        }
+        Ok(cast)
     }
 
     /// The elements of an array, with the types that JSON lacks.
@@ -255,6 +269,18 @@ impl fmt::Display for Type {
                 TYPES.iter().find(|(it, _)| it == self).map_or("", |(_, names)| names[0]),
             ),
         }
+    }
+}
+
+/// Whether the result of a cast has the value that a field of JSON had.
+fn is_unchanged(field: Value<'_>, cast: Value<'_>) -> bool {
+    match (field, cast) {
+        (Value::Number(field), Value::Number(cast)) => field.cmp(&cast).is_eq(),
+        (_, Value::Number(_) | Value::Bool(_)) => field.rank() == cast.rank(),
+        (_, Value::Date(_) | Value::Local(_)) => {
+            field.to_time().and_then(Value::micros) == cast.micros()
+        }
+        _ => true,
     }
 }
 

@@ -30,6 +30,18 @@ pub(crate) enum Operation {
 }
 
 impl Typing {
+    /// The changes to the read of a declared column. A derived declaration may be older or newer than a row,
+    /// so its casts must not round.
+    pub(crate) fn declared(expr: &Expr, is_derived: bool) -> Result<Self, SqlError> {
+        let operation = match &expr.kind {
+            ExprKind::Cast { to, .. } if is_derived => {
+                Some(Operation::Cast(Cast::named(to)?.exact()))
+            }
+            _ => None,
+        };
+        Ok(Self { operation, ..Self::default() })
+    }
+
     /// No changes, for a dialect without typed values. Such a dialect lacks the casts to `uuid` and to
     /// arrays, which release 1.1 cannot bind. It has always had those of parameters to arrays.
     pub(crate) fn untyped(expr: &Expr) -> Result<Self, SqlError> {

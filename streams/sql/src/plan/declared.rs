@@ -16,9 +16,15 @@ use crate::error::{Span, SqlError};
 use crate::pg_catalog::names::defined_name;
 
 impl Binder<'_> {
-    fn find_declaration(&self, name: &str, span: Span) -> Result<Option<Declaration>, SqlError> {
+    pub(super) fn find_declaration(
+        &self,
+        name: &str,
+        span: Span,
+    ) -> Result<Option<Declaration>, SqlError> {
         let help = "remove a declaration with DROP TABLE and the name of its topic";
-        self.catalog.declaration(name).map_err(|reason| SqlError::new(span, reason, help))
+        let found =
+            self.catalog.declaration(name).map_err(|reason| SqlError::new(span, reason, help));
+        Ok(found?.filter(|table| self.rules.applies(table)))
     }
 
     /// The declaration for a name in `FROM`. A marked or compacted topic gets one if it is read by its plain
@@ -126,7 +132,7 @@ impl Binder<'_> {
         }
         let path = |name: &str| [Name { text: name.to_owned(), span }];
         let mut names = Names::new(self, std::slice::from_ref(relation), rows.time);
-        names.reads_declaration = true;
+        names.declaration = Some(table);
         let mut items = Vec::new();
         for (name, ty) in &table.columns {
             // With the alias, the name cannot mean a column of an outer query.

@@ -16,7 +16,8 @@ use crate::declaration::{ANY, Declaration, ResultTable};
 use crate::error::{Span, SqlError, SqlState};
 
 impl Binder<'_> {
-    /// The declaration of the result, if that is a table in a topic. `spans` has the place of each field.
+    /// The declaration of the result, if that is a table in a topic which no user has declared. `spans` has
+    /// the place of each field.
     pub(super) fn declare_result(
         &mut self,
         create: &CreatePipeline,
@@ -28,6 +29,12 @@ impl Binder<'_> {
         else {
             return Ok(None);
         };
+        let declared = self.find_declaration(&topic.text, topic.span)?;
+        if create.view.is_none() && declared.is_some_and(|it| !it.is_derived()) {
+            // The statement stores this fact, so that it is bound in the same way at each start.
+            self.uses.tables.insert(topic.text.clone(), Declaration::plain(&topic.text));
+            return Ok(None);
+        }
         let mut result = ResultTable {
             columns: Vec::new(),
             has_other_columns: false,
@@ -80,8 +87,15 @@ impl Binder<'_> {
     fn declared_type(&mut self, slot: Slot, span: Span) -> TypeName {
         let is_jsonb = self.shape(slot, Basis::Certain).scalar() == Some(ColumnType::Jsonb);
         let ty = self.certain_type(slot).or(is_jsonb.then_some(ColumnType::Jsonb));
-        let text = ty.map_or(ANY, ColumnType::name);
-        let text = text.replace(" without time zone", "").replace(" with time zone", "tz");
+        let text = match ty {
+            None => ANY.to_owned(),
+            // A declaration has these types under their short names.
+            Some(ColumnType::Array(time)) if time.is_time() => {
+                format!("{}[]", time.internal_name())
+            }
+            Some(time) if time.is_time() => time.internal_name().to_owned(),
+            Some(ty) => ty.name().to_owned(),
+        };
         TypeName { name: Name { text, span }, args: self.precision(slot) }
     }
 

@@ -12,6 +12,7 @@ use super::tree::{Member, Op, Slot, Window};
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
 use crate::column::{ColumnType, Shape};
+use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Binding, Program, Scope, Typing, canonical_with, children, compile, quoted};
 use crate::pg_catalog::{is_catalog_topic, unsupported};
@@ -45,8 +46,8 @@ pub(super) struct Names<'s, 'a> {
     pub(super) aliases: BTreeMap<String, (Program, Shape)>,
     /// In a pattern: its variables, with which a path can start.
     pub(super) variables: Vec<String>,
-    /// Whether the expressions are the casts of a declaration, which are the same in all dialects.
-    pub(super) reads_declaration: bool,
+    /// The declaration whose casts the expressions are. Those are the same in all dialects.
+    pub(super) declaration: Option<&'s Declaration>,
 }
 
 impl<'s, 'a> Names<'s, 'a> {
@@ -62,7 +63,7 @@ impl<'s, 'a> Names<'s, 'a> {
             windows,
             aliases,
             variables,
-            reads_declaration: false,
+            declaration: None,
         }
     }
 

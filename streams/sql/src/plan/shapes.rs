@@ -269,8 +269,8 @@ impl Names<'_, '_> {
 
     /// How the types of its operands change a node.
     pub(super) fn typing_of(&mut self, expr: &Expr) -> Result<Typing, SqlError> {
-        if self.reads_declaration {
-            return Ok(Typing::default());
+        if let Some(table) = self.declaration {
+            return Typing::declared(expr, table.is_derived());
         }
         if !self.binder.rules.has_typed_values {
             return Typing::untyped(expr);

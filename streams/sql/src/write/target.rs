@@ -50,7 +50,7 @@ impl Target {
         let Name { text, span } = &existing_name(name, catalog)?;
         let rules = Rules::of_query(catalog);
         let invalid = |reason| SqlError::new(*span, reason, "DROP TABLE removes a declaration");
-        let declared = catalog.declaration(text).map_err(invalid)?;
+        let declared = catalog.declaration(text).map_err(invalid)?.filter(|it| rules.applies(it));
         let is_declared = declared.is_some();
         let table = declared.unwrap_or_else(|| Declaration::plain(text));
         let Some(info) = catalog.topic(&table.topic) else {

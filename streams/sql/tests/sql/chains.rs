@@ -6,13 +6,15 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_schemas::SchemaType;
+use vltava_sql::ast::Statement;
 use vltava_sql::run::Mode;
+use vltava_sql::write::Write;
 use vltava_sql::{Declaration, Plan, parse};
 use vltava_streams::REASON_HEADER;
 use vltava_streams::testing::{TestDriver, TestRecord};
 
 use crate::run::plan;
-use crate::support::{Cluster, LIMITS, values};
+use crate::support::{Cluster, LIMITS, START, values};
 
 /// Each column but `id` with its type, its values, and expressions and an aggregate that give such a column.
 /// The results of the expressions are wrong if their operands are read as texts, or with another scale.
@@ -267,6 +269,81 @@ fn time_without_a_certain_type_is_never_written_as_a_text() {
     assert!(answer.rows.is_empty() && answer.rejected[0].reason.contains("took is an interval"));
     let cast = "SELECT date_trunc('day', a::timestamptz) AS day, (a - b)::interval AS took FROM TABLE(json)";
     assert_eq!(create(&mut cluster, "p", cast).1.len(), 1);
+}
+
+#[test]
+fn derived_declaration_fails_a_row_instead_of_changing_its_value() {
+    for (ty, written, read) in [
+        ("integer", "7.00", Some("7")),
+        ("integer", "7.5", None),
+        ("integer", r#""07""#, None),
+        ("integer", "true", None),
+        ("boolean", "2", None),
+        ("numeric(9, 2)", "1", Some("1.00")),
+        ("numeric(9, 2)", "1.005", None),
+        ("date", r#""2024-01-31T00:00:00""#, Some(r#""2024-01-31""#)),
+        ("date", r#""2024-01-31T10:00:00""#, None),
+        ("timestamp", r#""2024-01-31T10:00:00+01:00""#, None),
+        ("integer[]", "[1,null,2.5]", None),
+    ] {
+        let mut cluster = cluster();
+        cluster.declare(&format!("CREATE TABLE up (x {ty}) WITH (declared_by = 'statement')"));
+        cluster.send("up", TestRecord::new("k", format!(r#"{{"x":{written}}}"#)));
+        let reader = pipeline(&cluster, "down", "SELECT x FROM up");
+        let answer = cluster.run(&reader, Mode::Try, LIMITS).unwrap();
+        let row = read.map(|it| format!(r#"{{"x":{it}}}"#));
+        assert_eq!(values(&answer).first().copied(), row.as_deref(), "{written} as {ty}");
+        let has_failed = answer.rejected.iter().any(|it| it.reason.contains("another type"));
+        assert_eq!(has_failed, read.is_none(), "{written} as {ty}");
+    }
+}
+
+#[test]
+fn second_dialect_ignores_a_derived_declaration() {
+    let mut cluster = cluster();
+    cluster.send("t", TestRecord::new("1", r#"{"id":1,"term":"9 days"}"#));
+    cluster.send("t", TestRecord::new("2", r#"{"id":2,"term":"10 days"}"#));
+    create(&mut cluster, "up", "SELECT id, term FROM t");
+    cluster.create("up").is_table = true;
+    let insert = parse("INSERT INTO up (_key, other) VALUES ('3', 1)").unwrap().remove(0);
+    for (has_third_dialect, longest) in [(false, "9 days"), (true, "10 days")] {
+        cluster.has_third_dialect = has_third_dialect;
+        let query = plan(&cluster, "SELECT max(term) FROM up");
+        let answer = cluster.run(&query, Mode::Answer, LIMITS).unwrap();
+        assert_eq!(values(&answer), [format!(r#"{{"max":"{longest}"}}"#)]);
+        let written = Write::new(&insert, &cluster).and_then(|it| it.records(&[], START, 0));
+        assert_eq!(written.is_err(), has_third_dialect);
+    }
+}
+
+#[test]
+fn table_that_a_user_has_declared_needs_no_certain_types() {
+    let mut cluster = cluster();
+    let times = r#"{"a":"2024-01-31T10:00:00Z","b":"2024-01-22T10:00:00Z"}"#;
+    cluster.send("json", TestRecord::new("k", times));
+    let query = "SELECT date_trunc('day', a) AS day, a - b AS took FROM TABLE(json)";
+    let mut declared = cluster.clone();
+    declared.declare("CREATE TABLE p (day timestamptz, took interval)");
+    let created = pipeline(&declared, "p", query);
+    let tables = created.tables().values().cloned().collect();
+    let stored = pipeline(&Cluster { is_stored: true, tables, ..cluster.clone() }, "p", query);
+    for plan in [created, stored] {
+        assert!(plan.declaration().is_none());
+        let answer = cluster.run(&plan, Mode::Try, LIMITS).unwrap();
+        assert_eq!(values(&answer), [r#"{"day":"2024-01-31T00:00:00+00:00","took":"9 days"}"#]);
+    }
+}
+
+#[test]
+fn user_cannot_write_the_options_of_a_result() {
+    for option in ["ROWS = 'one'", "other_columns = 'any'", "declared_by = 'statement'"] {
+        let text = format!("CREATE TABLE u (a int) WITH ({option})");
+        let Statement::CreateTable(create) = parse(&text).unwrap().remove(0) else {
+            panic!("{text}")
+        };
+        let error = Declaration::in_dialect(&create, &cluster()).unwrap_err();
+        assert!(error.message.starts_with("only the result of a statement"), "{error}");
+    }
 }
 
 #[test]

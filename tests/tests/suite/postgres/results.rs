@@ -2,13 +2,18 @@
 
 use postgres::Client;
 use vltava_tests::harness::sql::Sql;
-use vltava_tests::harness::{Broker, BrokerOptions, Suite, Tested, eventually};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawClient, Suite, Tested, eventually, requests,
+};
 
-use super::sessions::{connect, run};
+use super::sessions::{code, connect, options, run};
 use crate::suite::BINARY;
+use crate::suite::security::new_user;
+use crate::suite::security::permissions::{ALL, ALTER_CONFIGS, GROUP, Rules, TOPIC};
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(types_and_keys_pass_through_declarations).takes(2, 40);
+    suite.add(change_of_a_declaration_needs_its_permission).takes(2, 20);
 }
 
 fn await_rows(client: &mut Client, query: &str, expected: &[&str]) -> Tested {
@@ -61,18 +66,48 @@ fn types_and_keys_pass_through_declarations() -> Tested {
     assert!(!first.split(':').next().unwrap_or_default().contains("day"), "{plan:#?}");
 
     sql.run("DROP PIPELINE jan")?;
-    declaration_follows_its_pipeline(client, sql)
+    readers_never_round_a_changed_type(client, sql)?;
+    declaration_follows_its_pipeline(client, sql)?;
+    deleted_table_is_declared_again(&broker, client)
+}
+
+fn rebuild_text(columns: &str) -> String {
+    format!("CREATE OR REPLACE PIPELINE stg REBUILD AS INSERT INTO stg SELECT {columns} FROM s")
+}
+
+/// Rebuilds `stg`, and returns the preview.
+fn rebuild(sql: &Sql, columns: &str) -> Tested<String> {
+    let text = rebuild_text(columns);
+    let preview = sql.run(&text)?;
+    eventually("the rebuild has switched", || sql.runs("stg", &text)).map(|()| preview)
+}
+
+fn readers_never_round_a_changed_type(client: &mut Client, sql: &Sql) -> Tested {
+    let finer = "id, price / 16 AS price";
+    run(client, "CREATE MATERIALIZED VIEW total AS SELECT sum(price) FROM stg")?;
+    sql.reject(&rebuild_text(finer), "the materialized view total depends on stg")?;
+    run(client, "DROP MATERIALIZED VIEW total")?;
+
+    sql.run("CREATE PIPELINE copy AS INSERT INTO copy SELECT id, price FROM stg")?;
+    await_rows(client, "SELECT price FROM copy", &["19.90", "19.90"])?;
+    let preview = rebuild(sql, finer)?;
+    assert!(preview.contains("fail the rows that do not fit: price."), "{preview}");
+    await_rows(client, "SELECT price FROM copy", &[])?;
+    sql.run("DROP PIPELINE copy").map(drop)
+}
+
+fn deleted_table_is_declared_again(broker: &Broker, client: &mut Client) -> Tested {
+    let mut kafka = RawClient::connect(broker.bootstrap())?;
+    let visits = requests::create_topic(&mut kafka, "visits", 1, &[])?;
+    let query = format!("SELECT day::date, count(*) AS n FROM \"{visits}\" GROUP BY 1");
+    run(client, &format!("CREATE PIPELINE days AS INSERT INTO days {query}"))?;
+    requests::delete_topic(&mut kafka, "days")?;
+    run(client, &format!("INSERT INTO \"{visits}\" (day) VALUES ('2024-01-31')"))?;
+    eventually("the table exists again", || Ok(columns(client, "days")? == "day date, n int8"))
 }
 
 fn declaration_follows_its_pipeline(client: &mut Client, sql: &Sql) -> Tested {
-    let rebuild = |columns: &str| {
-        let text = format!(
-            "CREATE OR REPLACE PIPELINE stg REBUILD AS INSERT INTO stg SELECT {columns} FROM s"
-        );
-        sql.run(&text)?;
-        eventually("the rebuild has switched", || sql.runs("stg", &text))
-    };
-    rebuild("id, sent::date AS day")?;
+    rebuild(sql, "id, sent::date AS day")?;
     assert_eq!(columns(client, "stg")?, "id int4, day date");
 
     // The rows of the dropped pipeline stay, so the new key cannot be promised.
@@ -89,7 +124,26 @@ fn declaration_follows_its_pipeline(client: &mut Client, sql: &Sql) -> Tested {
     );
 
     run(client, "CREATE OR REPLACE TABLE stg (id text)")?;
-    rebuild("id, price")?;
+    rebuild(sql, "id, price")?;
     assert_eq!(columns(client, "stg")?, "id text");
+    Ok(())
+}
+
+fn change_of_a_declaration_needs_its_permission() -> Tested {
+    let broker = Broker::start(options().set("sql.dialect", "3"))?;
+    let user = new_user(&broker)?;
+    let mut rules = Rules::of(&broker, &user)?;
+    rules.allow(TOPIC, ALL)?;
+    rules.allow(GROUP, ALL)?;
+    rules.deny_on(TOPIC, "stg", ALTER_CONFIGS)?;
+    let client = &mut connect(&broker, &user)?;
+    run(client, "CREATE TABLE s (id int PRIMARY KEY, n int)")?;
+    run(client, "CREATE PIPELINE stg AS INSERT INTO stg SELECT id, n FROM s")?;
+    run(client, "CREATE PIPELINE same AS INSERT INTO stg SELECT id, n + 1 AS n FROM s")?;
+    run(client, "DROP PIPELINE same")?;
+    for text in ["CREATE PIPELINE other AS INSERT INTO stg SELECT id FROM s", &rebuild_text("id")] {
+        assert_eq!(code(client.batch_execute(text)), "42501", "{text}");
+    }
+    assert_eq!(columns(client, "stg")?, "id int4, n int4");
     Ok(())
 }
