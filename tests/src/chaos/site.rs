@@ -38,6 +38,8 @@ pub(super) const PASSWORD: &str = "pencil";
 pub(super) const OFFSETS_SKIPPED: i64 = 1_000_000_000;
 /// `ConfigResource.Type.TOPIC`.
 pub(super) const TOPIC_RESOURCE: i8 = 2;
+/// `ConfigResource.Type.BROKER`.
+const BROKER_RESOURCE: i8 = 4;
 
 pub(super) struct Site {
     /// Has the command line of `vltava`.
@@ -248,14 +250,15 @@ impl Site {
 
     /// The effective value of a topic's setting.
     pub(super) fn setting(&self, topic: &str, key: &str) -> Tested<String> {
-        let resource = DescribeConfigsResource::default()
-            .with_resource_type(TOPIC_RESOURCE)
-            .with_resource_name(topic.to_owned().into())
-            .with_configuration_keys(Some(vec![key.to_owned().into()]));
-        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-        let response = RawClient::connect(&self.plain())?.call(4, &request)?;
-        let value = response.results[0].configs.first().and_then(|config| config.value.as_deref());
-        Ok(value.ok_or_else(|| format!("{topic} has no {key}"))?.to_owned())
+        let value = describe(&self.plain(), TOPIC_RESOURCE, topic, key)?;
+        Ok(value.ok_or_else(|| format!("{topic} has no {key}"))?)
+    }
+
+    /// Whether new statements have dialect 3. A cluster that an older release has founded keeps dialect 2.
+    /// Node 1 must run.
+    pub(super) fn has_third_dialect(&self) -> Tested<bool> {
+        let dialect = describe(&self.addresses[0].plain, BROKER_RESOURCE, "1", "sql.dialect")?;
+        Ok(dialect.is_some_and(|it| it == "3"))
     }
 
     /// The result of ListOffsets.
@@ -291,6 +294,21 @@ impl Site {
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         topics
     }
+}
+
+/// The effective value of a resource's setting, if the node knows that key.
+fn describe(bootstrap: &str, resource_type: i8, name: &str, key: &str) -> Tested<Option<String>> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(resource_type)
+        .with_resource_name(name.to_owned().into())
+        .with_configuration_keys(Some(vec![key.to_owned().into()]));
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+    let response = RawClient::connect(bootstrap)?.call(4, &request)?;
+    let result = &response.results[0];
+    if result.error_code != 0 {
+        return Err(format!("cannot describe {name}: error {}", result.error_code).into());
+    }
+    Ok(result.configs.first().and_then(|config| config.value.as_deref()).map(str::to_owned))
 }
 
 /// The login of a workload.

@@ -19,6 +19,7 @@ mod tables;
 mod throttled;
 mod transactional;
 mod trimmed;
+mod views;
 mod written;
 
 use std::collections::BTreeMap;
@@ -104,6 +105,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["sql"], sql::start),
     Kind::new(&[tables::NAME], tables::start),
     Kind::new(&[lookups::NAME], lookups::start),
+    Kind::new(&[views::NAME], views::start),
     Kind::new(&["called"], called::start),
     Kind::new(&["schemas"], schemas::start),
     Kind::new(&["recreated"], recreated::start),
@@ -158,6 +160,8 @@ impl Workloads {
                 println!("        {name} is omitted: the nodes have no pipelines in Rust");
             } else if !site.has_new_features() && NEW_KINDS.contains(&name) {
                 println!("        {name} is omitted until the cluster has version 6");
+            } else if name == views::NAME && !site.has_third_dialect()? {
+                println!("        {name} is omitted: the cluster does not have dialect 3");
             } else if (site.is_tiered() || name != trimmed::NAME)
                 && self.0.iter().all(|(running, _)| running.name != name)
             {

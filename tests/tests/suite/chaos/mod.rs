@@ -9,7 +9,7 @@ use crate::suite::{BINARY, PIPELINES_BINARY};
 mod disasters;
 
 /// The workloads with many internal topics, which have a round of their own.
-const HEAVY: [&str; 2] = ["pipeline", "tables"];
+const HEAVY: [&str; 3] = ["pipeline", "tables", "views"];
 
 pub(super) fn add(suite: &mut Suite) {
     // They check for progress, which nodes cannot make on saturated CPUs. Without optimization, all
@@ -37,7 +37,7 @@ fn tiered_topics_survive_an_outage_and_a_restore_on_fewer_nodes() -> Tested {
         vec![Step::StoreOutage { fault: None }, Step::Restore { nodes: 2, choice: 0, fault: None }];
     // These workloads need the least time to continue in all partitions.
     let selects = |name: &str| {
-        ["transactional", "sql", "called", "audited", "trimmed", "streams"].contains(&name)
+        ["transactional", "sql", "called", "audited", "trimmed", "streams", "views"].contains(&name)
     };
     let layout = Layout::Fixed(3);
     let release = Release::Current;

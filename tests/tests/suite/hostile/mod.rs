@@ -68,6 +68,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(generated::requests_with_permissions_are_bounded).takes(50, 50);
     suite.add(generated::postgres::messages_before_the_login_are_bounded).takes(3, 30);
     suite.add(generated::postgres::messages_of_a_session_are_bounded).takes(6, 90);
+    suite.add(generated::postgres::statements_for_views_are_bounded).takes(3, 90);
     load::add_with_limits(suite);
     suite
         .add(load::thousands_of_idle_connections_use_bounded_memory)

@@ -91,6 +91,12 @@ const ROUTES: &[Route] = &[
     ),
     // A suggestion must not reveal a topic.
     (Admin, "POST /sql", "", r#"{"sql":"SELECT * FROM \"{near topic}\""}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"FLUSH; FLUSH \"{near topic}\""}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"REFRESH MATERIALIZED VIEW \"{near topic}\""}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"SHOW CREATE VIEW \"{near topic}\""}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"CREATE VIEW v AS SELECT * FROM \"{near topic}\""}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"ALTER VIEW \"{near topic}\" RENAME TO v"}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"DROP MATERIALIZED VIEW \"{near topic}\" CASCADE"}"#),
     (Admin, "POST /sql", "", r#"{"sql":"DROP PIPELINE a","confirmed":{"statement":0,"token":?}}"#),
     (Admin, "GET /console/api/charts", "kind=topic&name={topic}&range=&from=&to=", ""),
     (Admin, "GET /console/api/charts", "kind=group&name=a", ""),

@@ -25,6 +25,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(tables::typed::typed_values_equal_postgresql).needs(&needs).takes(10, 100);
     suite.add(random_histories_find_the_planted_bugs).needs(&needs).takes(4, 100);
     suite.add(materialized_views_equal_postgresql).needs(&needs).takes(12, 100);
+    suite.add(tables::chains::chains_of_views_equal_postgresql).needs(&needs).takes(6, 100);
     suite.add(tpch_equals_postgresql).needs(&needs).takes(9, 100);
     suite.add(width::plan_keeps_the_choices_of_its_creation).takes(5, 60);
     suite.add(tpch_survives_kills_while_the_cluster_grows).needs(&needs).exclusive();

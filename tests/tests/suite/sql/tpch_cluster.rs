@@ -1,9 +1,13 @@
 //! TPC-H with updates, on a cluster that grows from three to five nodes while nodes are killed.
+//!
+//! The selected queries are materialized views. Each is read once after a `FLUSH`, and must then be right.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
+use serde_json::json;
+use vltava_sql::response::Line;
 use vltava_tests::harness::load::producer_config;
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
@@ -17,8 +21,11 @@ use crate::suite::BINARY;
 use crate::suite::statements::cluster::bring_back;
 use crate::suite::statements::topics;
 
+/// This query also runs as a pipeline, whose topic is read by a consumer.
+const PIPELINE: usize = 13;
+
 pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
-    let numbers = tpch::numbers("13,17,22");
+    let numbers = tpch::numbers("17,22");
     let binary = std::env::var("VLTAVA_TEST_TPCH_BROKER").unwrap_or_else(|_| BINARY.to_owned());
     let mut cluster = Cluster::start(&binary, 3)?;
     cluster.await_coordinators()?;
@@ -32,9 +39,12 @@ pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
         cluster.await_in_sync(table, 3)?;
         sql.run(declaration)?;
     }
+    sql.run(&format!("CREATE PIPELINE p AS INSERT INTO p {}", tpch_source::query(PIPELINE)))?;
     for number in &numbers {
-        let query = tpch_source::query(*number);
-        sql.run(&format!("CREATE PIPELINE q{number} AS INSERT INTO q{number} {query}"))?;
+        let (query, partitions) = (tpch_source::query(*number), 1 + number % 2);
+        sql.run(&format!(
+            "CREATE MATERIALIZED VIEW q{number} WITH (partitions = {partitions}) AS {query}"
+        ))?;
     }
     let producer = producer_config(&cluster.bootstrap()).create()?;
     for (round, killed) in [1, 2, 4, 3].into_iter().enumerate() {
@@ -47,9 +57,13 @@ pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
         cluster.node(killed).kill9()?;
         write(&producer, after)?;
         bring_back(&mut cluster, killed)?;
+        let sql = Sql::at(cluster.node(killed).admin());
         for number in &numbers {
-            await_rows(&cluster, &format!("q{number}"), &tpch::expected(*number, postgres))?;
+            let rows = read_view(&sql, &format!("q{number}"))?;
+            compare_with_postgres(&rows, &tpch::expected(*number, postgres))
+                .map_err(|difference| format!("q{number} in round {round}: {difference}"))?;
         }
+        await_rows(&cluster, "p", &tpch::expected(PIPELINE, postgres))?;
     }
     Ok(())
 }
@@ -78,6 +92,20 @@ fn write(producer: &ThreadedProducer<DefaultProducerContext>, changes: &[Change]
         producer.flush(Duration::from_mins(2))?;
     }
     Ok(())
+}
+
+fn read_view(sql: &Sql, view: &str) -> Tested<Vec<String>> {
+    let request = json!({ "sql": format!("FLUSH {view}; SELECT * FROM {view}") });
+    let body = sql.request("POST /sql", &request.to_string())?.body;
+    let mut rows = Vec::new();
+    for line in body.lines().filter(|line| !line.is_empty()) {
+        match serde_json::from_str(line)? {
+            Line::Row(row) => rows.extend(row.value.map(|it| it.get().to_owned())),
+            Line::End {} => return Ok(rows),
+            _ => {}
+        }
+    }
+    Err(format!("cannot read {view}: {body}").into())
 }
 
 fn await_rows(cluster: &Cluster, topic: &str, expected: &[String]) -> Tested {

@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read};
 use postgres::types::Type;
 use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested};
 
-use super::mutations::{Value, Variant, encode, variants};
+use super::mutations::{FEW, Value, Variant, encode, hostile_texts, variants};
 use super::schema::Length;
 use super::{check_bounds, check_log};
 use crate::suite::BINARY;
@@ -19,6 +19,36 @@ const END: &[u8] = b"S\0\0\0\x04X\0\0\0\x04";
 const CANCEL_REQUEST: i32 = 80_877_102;
 const SSL_REQUEST: i32 = 80_877_103;
 const GSS_REQUEST: i32 = 80_877_104;
+
+/// The statements for views and fresh reads. `?` is a hostile name, and `…` repeats the word before it.
+const STATEMENTS: [&str; 24] = [
+    "CREATE VIEW ? AS SELECT id FROM v",
+    "CREATE OR REPLACE VIEW w (?) AS SELECT id FROM v",
+    "CREATE OR REPLACE VIEW w ( id…) AS SELECT id FROM v",
+    "CREATE OR REPLACE VIEW w AS SELECT id FROM ?",
+    "CREATE OR REPLACE VIEW w AS SELECT 1 AS one FROM v…",
+    "CREATE MATERIALIZED VIEW ? AS SELECT id FROM v",
+    "CREATE MATERIALIZED VIEW n (?) AS SELECT id FROM v; DROP MATERIALIZED VIEW n",
+    "CREATE MATERIALIZED VIEW n WITH (? = 1) AS SELECT id FROM v",
+    "CREATE MATERIALIZED VIEW n WITH (on_error = ?) AS SELECT id FROM v",
+    "CREATE MATERIALIZED VIEW n AS SELECT id… FROM v",
+    "ALTER VIEW ? RENAME TO w",
+    "ALTER VIEW v RENAME TO ?",
+    "SHOW CREATE VIEW ?",
+    "REFRESH MATERIALIZED VIEW ?",
+    "FLUSH ?",
+    "FLUSH m…",
+    "SET vltava.max_staleness = ?",
+    "SET vltava.on_error = ?",
+    "SET vltava.dialect = ?",
+    "DROP VIEW IF EXISTS ?",
+    "DROP MATERIALIZED VIEW ? CASCADE",
+    "DROP VIEW IF EXISTS missing…",
+    "DROP VIEW v…",
+    "DROP TABLE t… CASCADE",
+];
+/// The entries of a long list, which still fit in a statement.
+const LIST_ENTRIES: usize = 6_000;
 
 pub(in super::super) fn messages_before_the_login_are_bounded() -> Tested {
     let mut target = Target::start(options().secured().set("postgres.ssl.enable", "false"))?;
@@ -54,6 +84,32 @@ pub(in super::super) fn messages_of_a_session_are_bounded() -> Tested {
         }
     }
     target.check_valid(&extended_query())?;
+    check_log(&target.broker, target.failures)
+}
+
+pub(in super::super) fn statements_for_views_are_bounded() -> Tested {
+    let mut target = Target::start(options().set("num.partitions", "1"))?;
+    let model = "CREATE TABLE t (id text PRIMARY KEY); CREATE VIEW v AS SELECT id FROM t;
+        CREATE MATERIALIZED VIEW m AS SELECT id FROM v";
+    target.check_valid(&[("Q", vec![text(model)])])?;
+    // A zero would end the text of the message.
+    let names = hostile_texts().into_iter().map(|(_, name)| name.replace('\0', ""));
+    let names: Vec<_> =
+        names.chain(["__consumer_offsets", "m.errors"].map(str::to_owned)).collect();
+    for statement in STATEMENTS {
+        let texts = if let Some((before, after)) = statement.split_once('…') {
+            let entry = before.rsplit(' ').next().unwrap_or_default();
+            vec![[before, &format!(", {entry}").repeat(LIST_ENTRIES), after].concat()]
+        } else {
+            names.iter().map(|name| statement.replace('?', &format!("\"{name}\""))).collect()
+        };
+        for (at, query) in texts.iter().enumerate() {
+            let bytes = frames(&[startup(), ("Q", vec![text(query)])]);
+            let label = format!("{statement}, variant {at}");
+            target.attack(&Variant { label, bytes, repeats: FEW }, false)?;
+        }
+    }
+    target.check_valid(&[("Q", vec![text("DROP TABLE IF EXISTS t CASCADE")])])?;
     check_log(&target.broker, target.failures)
 }
 
@@ -155,7 +211,7 @@ fn single_messages() -> Vec<Message> {
     [call].into_iter().chain(with_text).chain(empty).collect()
 }
 
-fn binary_values() -> [(Type, Vec<Value>); 7] {
+fn binary_values() -> [(Type, Vec<Value>); 8] {
     let long = || Value::Number(vec![0; 8]);
     let element = int(Type::TEXT.oid() as i32);
     [
@@ -164,6 +220,7 @@ fn binary_values() -> [(Type, Vec<Value>); 7] {
         (Type::DATE, vec![int(1)]),
         (Type::TIMESTAMPTZ, vec![long()]),
         (Type::INTERVAL, vec![long(), int(1), int(1)]),
+        (Type::UUID, vec![long(), long()]),
         (Type::NUMERIC, [1, 0, 0, 0, 1].map(short).into()),
         (Type::TEXT_ARRAY, vec![int(1), int(0), element, int(1), int(1), sized(b"a")]),
     ]

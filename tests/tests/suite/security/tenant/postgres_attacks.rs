@@ -1,4 +1,5 @@
-//! What a tenant can hold in sessions of the PostgreSQL port: cursors, writes and prepared statements.
+//! What a tenant can hold in sessions of the PostgreSQL port: cursors, writes and prepared statements;
+//! and what it can store there: views.
 
 use postgres::{Client, NoTls};
 use vltava_tests::harness::{Broker, RawClient, Tested, requests};
@@ -22,6 +23,8 @@ pub(super) fn reach_limits(broker: &Broker, hostile: &Tenant, honest: &Tenant) -
         reader
             .batch_execute(&format!("DECLARE c{number} CURSOR WITH HOLD FOR {select} EMIT CHANGES"))
     })?;
+    let long = format!("{select} WHERE note <> '{}'", " ".repeat(50_000));
+    exhaust("views", |number| writer.batch_execute(&format!("CREATE VIEW v{number} AS {long}")))?;
     // Rows of this size are rejected without a wait for memory.
     let note = "x".repeat(400_000);
     writer.batch_execute("BEGIN")?;
@@ -31,7 +34,8 @@ pub(super) fn reach_limits(broker: &Broker, hostile: &Tenant, honest: &Tenant) -
 
     let mut client = connect(broker, honest)?;
     client.execute(insert.as_str(), &[&"honest"])?;
-    assert_eq!(client.query_one(select.as_str(), &[])?.get::<_, &str>(0), "honest");
+    client.batch_execute(&format!("CREATE VIEW honest AS {select}"))?;
+    assert_eq!(client.query_one("SELECT note FROM honest", &[])?.get::<_, &str>(0), "honest");
     Ok(())
 }
 

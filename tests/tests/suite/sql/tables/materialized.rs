@@ -20,10 +20,15 @@ use super::statements::{self, ours, theirs};
 use super::{Checked, Postgres};
 
 /// A stream whose records have no keys. It gets some of those that a history has for the other stream.
-const KEYLESS: &str = "keyless";
+pub(super) const KEYLESS: &str = "keyless";
 /// The most records that the streams get between two checks. Their joins have many more rows.
 const ROUND_RECORDS_MAX: usize = 8;
-const CAN_FAIL: &str = "/* can fail */";
+pub(super) const CAN_FAIL: &str = "/* can fail */";
+
+/// The grammar with the rule `view`.
+pub(super) fn grammar() -> String {
+    [statements::GRAMMAR, include_str!("materialized.grammar")].join("\n")
+}
 
 /// Binds a query as the view `results`.
 pub(super) fn plan(
@@ -41,7 +46,7 @@ pub(super) fn plan(
 /// Checks a case for each seed.
 pub(crate) fn check(seeds: Range<u64>, postgres: &mut Postgres<'_>) {
     postgres(&format!("CREATE TEMP TABLE shape ({COLUMNS})")).unwrap();
-    let grammar = [statements::GRAMMAR, include_str!("materialized.grammar")].join("\n");
+    let grammar = grammar();
     let cases = seeds.end - seeds.start;
     let mut failed = Vec::new();
     let mut covered = BTreeMap::<&str, u64>::new();

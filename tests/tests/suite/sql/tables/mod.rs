@@ -1,6 +1,7 @@
-//! A pipeline over tables equals its query and PostgreSQL, whatever the history. Only `port` and `typed` need
-//! a broker.
+//! A pipeline over tables equals its query and PostgreSQL, whatever the history. Only `chains`, `port` and
+//! `typed` need a broker.
 
+pub(crate) mod chains;
 mod history;
 mod log;
 pub(crate) mod materialized;

@@ -18,8 +18,10 @@ use super::statements::generate_from;
 use crate::suite::BINARY;
 use crate::suite::databases::server::{Kind, Server};
 
-const GRAMMAR: &str = include_str!("types.grammar");
-const TABLES: [&str; 2] = ["one", "two"];
+pub(super) const GRAMMAR: &str = include_str!("types.grammar");
+pub(super) const TABLES: [&str; 2] = ["one", "two"];
+/// A statement with this comment may show any one of several equal numbers.
+pub(super) const ANY_SPELLING: &str = "/* any spelling */";
 const ROWS: usize = 7;
 /// The tables get other rows after this many statements.
 const CASES_PER_LOAD: u32 = 100;
@@ -47,8 +49,10 @@ const COLUMNS: [(&str, &str, &[&str]); 16] = [
     ("ds", "date[]", &["{}", "{2024-03-01}", "{2024-02-29,2024-03-01}", "{NULL,2024-01-31}"]),
 ];
 
-/// The names and types of the columns and the sorted rows, or a SQLSTATE.
-type Outcome = Result<(Vec<String>, Vec<String>), String>;
+/// The names and types of the columns, and the sorted rows.
+pub(super) type Read<E = postgres::Error> = Result<(Vec<String>, Vec<String>), E>;
+/// The same with a SQLSTATE as its error.
+type Outcome = Read<String>;
 /// The texts of a row's columns. NULLs are left out.
 type Row = Map<String, Value>;
 
@@ -91,12 +95,12 @@ pub(crate) fn typed_values_equal_postgresql() -> Tested {
     Ok(())
 }
 
-fn declaration(table: &str) -> String {
+pub(super) fn declaration(table: &str) -> String {
     let columns = COLUMNS.map(|(name, ty, _)| format!("{name} {ty}"));
     format!("CREATE TABLE {table} (k integer PRIMARY KEY, {})", columns.join(", "))
 }
 
-fn row(key: usize, random: &mut ChaCha8Rng) -> Row {
+pub(super) fn row(key: usize, random: &mut ChaCha8Rng) -> Row {
     let mut row = Row::from_iter([("k".to_owned(), key.to_string().into())]);
     for (name, _, values) in COLUMNS {
         if random.random_ratio(7, 8) {
@@ -126,15 +130,19 @@ fn load([oracle, port]: [&mut Client; 2], random: &mut ChaCha8Rng) -> Tested<Vec
     Ok(tables)
 }
 
-/// Runs a query in the text format, or in the binary one if PostgreSQL is given to decode its values.
 fn outcome(client: &mut Client, text: &str, decoder: Option<&mut Client>) -> Outcome {
     let state =
         |error: postgres::Error| error.code().map_or(format!("{error:?}"), |it| it.code().into());
-    let statement = client.prepare(text).map_err(state)?;
+    read(client, text, decoder).map_err(state)
+}
+
+/// Runs a query in the text format, or in the binary one if PostgreSQL is given to decode its values.
+pub(super) fn read(client: &mut Client, text: &str, decoder: Option<&mut Client>) -> Read {
+    let statement = client.prepare(text)?;
     let columns = statement.columns();
     let mut rows: Vec<Vec<Option<String>>> = Vec::new();
     if let Some(decoder) = decoder {
-        let found = client.query(&statement, &[]).map_err(state)?;
+        let found = client.query(&statement, &[])?;
         rows.resize(found.len(), Vec::new());
         for (at, column) in columns.iter().enumerate() {
             let query = "SELECT CASE WHEN $1 IS NOT NULL THEN format('%s', $1) END";
@@ -142,11 +150,11 @@ fn outcome(client: &mut Client, text: &str, decoder: Option<&mut Client>) -> Out
                 decoder.prepare_typed(query, std::slice::from_ref(column.type_())).unwrap();
             for (row, texts) in found.iter().zip(&mut rows) {
                 let value: Option<Binary<'_>> = row.get(at);
-                texts.push(decoder.query_one(&decode, &[&value]).map_err(state)?.get(0));
+                texts.push(decoder.query_one(&decode, &[&value])?.get(0));
             }
         }
     } else {
-        for message in client.simple_query(text).map_err(state)? {
+        for message in client.simple_query(text)? {
             if let SimpleQueryMessage::Row(row) = message {
                 rows.push((0..row.len()).map(|at| row.get(at).map(str::to_owned)).collect());
             }
@@ -156,9 +164,7 @@ fn outcome(client: &mut Client, text: &str, decoder: Option<&mut Client>) -> Out
         None => "∅".to_owned(),
         // Decimals have no negative zero.
         Some("-0") => "0".to_owned(),
-        Some(value) if text.contains("/* any spelling */") => {
-            without_trailing_zeros(value).to_owned()
-        }
+        Some(value) if text.contains(ANY_SPELLING) => without_trailing_zeros(value).to_owned(),
         Some(value) => value.to_owned(),
     };
     let mut rows: Vec<_> =
@@ -208,7 +214,7 @@ fn as_pipeline(
     let types = plan.column_types().iter().map(|ty| ty.map_or("uncertain", ColumnType::name));
     let columns: Vec<_> =
         plan.columns.iter().zip(types).map(|(name, ty)| format!("\"{name}\" {ty}")).collect();
-    let comment = if text.contains("/* any spelling */") { "/* any spelling */" } else { "" };
+    let comment = if text.contains(ANY_SPELLING) { ANY_SPELLING } else { "" };
     let query = format!(
         "SELECT * {comment} FROM jsonb_to_recordset($json$[{}]$json$) AS r ({})",
         records.join(","),
