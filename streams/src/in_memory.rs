@@ -1,7 +1,7 @@
 //! Runs a topology in memory and in virtual time, without threads or changelogs. Queries and dry runs use a
 //! [`Stepper`]. The test driver is built on the same runner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -129,7 +129,7 @@ impl InMemoryRunner {
 
     /// Starts the tasks that read a topic, once all their topics exist.
     pub(crate) fn start_tasks(&mut self, name: &TopicName) {
-        if !self.program.topics().contains(name) {
+        if self.program.group_of(name).is_empty() {
             return;
         }
         let group = self.program.read_with(name).to_vec();
@@ -271,7 +271,7 @@ impl InMemoryRunner {
 
     /// The first topics of the tasks that get no turn: the writers of a weighted topic that is full, and the
     /// postponed tasks unless they read one. Also whether any is full.
-    fn blocked_tasks(&self) -> (Vec<TopicName>, bool) {
+    fn blocked_tasks(&self) -> (BTreeSet<TopicName>, bool) {
         let full = self.topics.iter().filter(|(name, topic)| {
             let batches = topic.partitions.iter().flat_map(|it| &it.0);
             let bytes = batches.map(|it| it.len().max(self.unread_bytes_max / UNREAD_BATCHES_MAX));
@@ -281,7 +281,7 @@ impl InMemoryRunner {
         });
         let full: Vec<_> = full.map(|(name, _)| name).collect();
         let first_of = |topic: &TopicName| self.program.read_with(topic)[0].clone();
-        let mut blocked = self.postponed.clone();
+        let mut blocked: BTreeSet<_> = self.postponed.iter().cloned().collect();
         blocked.retain(|first| full.iter().all(|topic| first_of(topic) != *first));
         let writers = full.iter().filter_map(|name| self.program.written_from(name));
         blocked.extend(writers.map(|from| first_of(&from)));
@@ -343,7 +343,8 @@ impl InMemoryRunner {
     /// time or its limit has changed.
     fn follow_writers(&mut self) -> bool {
         let mut has_changed = false;
-        let running = self.tasks.keys().filter(|key| !self.postponed.contains(&key.0));
+        let postponed: BTreeSet<_> = self.postponed.iter().collect();
+        let running = self.tasks.keys().filter(|key| !postponed.contains(&key.0));
         for key in running.cloned().collect::<Vec<_>>() {
             let mut newest = None;
             let mut limit = Timestamp(i64::MAX);
@@ -352,7 +353,8 @@ impl InMemoryRunner {
                     newest = newest.max(Some(NEVER));
                     limit = NEVER;
                 }
-                for (_, writer) in self.tasks.iter().filter(|((topic, _), _)| topic == first) {
+                let writers = self.tasks.range((first.clone(), PartitionIndex(0))..);
+                for (_, writer) in writers.take_while(|((topic, _), _)| topic == first) {
                     let due = writer.next_due().map(|due| Timestamp(due.0.saturating_sub(1)));
                     let due = due.into_iter().chain(writer.inboxes().hold()).min();
                     newest = newest.max(Some(writer.time()));

@@ -34,6 +34,7 @@ use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;
 use crate::topology::limits::{Limits, OnDeleted};
+use crate::topology::order::{TopicIndex, read_before};
 use crate::topology::plan::{BuildError, Plan, PlanNode, Store};
 use crate::topology::sink::SinkNode;
 use crate::topology::stream::Stream;
@@ -107,6 +108,7 @@ pub struct Program {
     loops: OnceLock<BTreeSet<TopicName>>,
     /// The groups of topics that are read by the same tasks.
     groups: Vec<Vec<TopicName>>,
+    index: TopicIndex,
     /// See [`plan::ranks`].
     ranks: BTreeMap<TopicName, usize>,
     timing: Timing,
@@ -310,6 +312,7 @@ impl Topology {
         plan.check_changelogs(&groups)?;
         Ok(Program {
             timing: Timing::of(&plan, &topics, &groups)?,
+            index: TopicIndex::new(&plan.nodes, &groups),
             groups,
             ranks,
             has_state,
@@ -447,7 +450,7 @@ impl Program {
 
     /// Like [`Program::read_with`], but empty for a topic that only sinks read.
     pub(crate) fn group_of(&self, topic: &TopicName) -> &[TopicName] {
-        self.groups.iter().find(|group| group.contains(topic)).map_or(&[], |group| group)
+        self.index.groups.get(topic).map_or(&[], |at| &self.groups[*at])
     }
 
     /// The number of partitions with which a topic is created, if the program sets it.
@@ -498,54 +501,9 @@ impl Program {
 
     /// The topics that the program reads, each after those from which its records come.
     pub(crate) fn topics_in_order(&self) -> Vec<TopicName> {
-        let mut topics: Vec<TopicName> = Vec::new();
-        for source in &self.sources {
-            let topic = TopicName::new(&source.topic);
-            if !topics.contains(&topic) {
-                topics.push(topic);
-            }
-        }
-        topics
-    }
-
-    /// The node that writes an internal topic which the program also reads.
-    fn writer_of(&self, topic: &TopicName) -> Option<&ProcessorNode> {
-        self.nodes.iter().find(|node| {
-            matches!(&node.topic, Some(own) if own == topic.as_str())
-                && node.operator.writes_internal_topic()
-        })
-    }
-
-    /// For an internal topic: a topic from which its records come.
-    pub(crate) fn written_from(&self, topic: &TopicName) -> Option<TopicName> {
-        self.read_before(self.writer_of(topic)?)
-    }
-
-    /// Whether the records in a topic depend on the tasks that read it. In such a loop, no task can be the
-    /// first to announce how far its time has advanced.
-    pub(crate) fn waits_for_itself(&self, topic: &TopicName) -> bool {
-        let find = || self.topics().into_iter().filter(|it| self.is_in_loop(it)).collect();
-        self.loops.get_or_init(find).contains(topic)
-    }
-
-    fn is_in_loop(&self, topic: &TopicName) -> bool {
         let mut seen = BTreeSet::new();
-        let mut next = self.written_from(topic).into_iter().collect::<Vec<_>>();
-        while let Some(from) = next.pop() {
-            let group = self.read_with(&from);
-            if group.contains(topic) {
-                return true;
-            }
-            if seen.insert(group[0].clone()) {
-                next.extend(group.iter().filter_map(|topic| self.written_from(topic)));
-            }
-        }
-        false
-    }
-
-    /// Whether records can return to a task through internal topics. Watermarks cannot pass such a cycle.
-    pub fn has_cycle(&self) -> bool {
-        self.topics().iter().any(|topic| self.waits_for_itself(topic))
+        let topics = self.sources.iter().map(|source| source.topic.as_str());
+        topics.filter(|topic| seen.insert(*topic)).map(TopicName::new).collect()
     }
 
     /// Whether every partition of the topic gets all records that the program writes to it.
@@ -571,7 +529,7 @@ impl Program {
         let mut kept = StoreSchemas::new();
         for Store { node, name, values } in &self.stores {
             let node = &self.nodes[node.0];
-            let topic = self.read_before(node);
+            let topic = read_before(&self.nodes, node);
             let is_here = topic.is_some_and(|topic| self.read_with(&topic).first() == Some(first));
             if let Some(values) = values.as_ref().filter(|_| is_here) {
                 kept.insert(name.clone(), format!("{} {values}", node.operator));
@@ -612,15 +570,7 @@ impl Program {
     pub(crate) fn store(&self, name: &str) -> Option<(&ProcessorNode, TopicName)> {
         let store = self.stores.iter().find(|store| store.name == name)?;
         let node = &self.nodes[store.node.0];
-        Some((node, self.read_with(&self.read_before(node)?).first()?.clone()))
-    }
-
-    /// The source topic of the stream that a node processes.
-    fn read_before<'a>(&'a self, mut node: &'a ProcessorNode) -> Option<TopicName> {
-        while let Some(input) = node.input {
-            node = &self.nodes[input.0];
-        }
-        node.topic.as_deref().map(TopicName::new)
+        Some((node, self.read_with(&read_before(&self.nodes, node)?).first()?.clone()))
     }
 
     /// The nodes with stores. One with several stores occurs several times.

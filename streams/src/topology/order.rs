@@ -1,7 +1,7 @@
 //! The order in which records pass through the tasks of a program, by way of the topics that it both writes
 //! and reads.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vltava_protocol::ids::TopicName;
 
@@ -20,6 +20,43 @@ enum Links {
     Possible,
 }
 
+/// Where topics are read and written. A statement can have hundreds of topics and thousands of nodes, and a
+/// query asks for each topic in every step.
+pub(super) struct TopicIndex {
+    /// For each topic that is read, the index of its group.
+    pub(super) groups: BTreeMap<TopicName, usize>,
+    /// For each internal topic, the index of the node that writes it, and the source topic of that node.
+    writers: BTreeMap<TopicName, (usize, Option<TopicName>)>,
+}
+
+impl TopicIndex {
+    pub(super) fn new(nodes: &[ProcessorNode], groups: &[Vec<TopicName>]) -> Self {
+        let mut index = Self { groups: BTreeMap::new(), writers: BTreeMap::new() };
+        for (at, group) in groups.iter().enumerate() {
+            index.groups.extend(group.iter().map(|topic| (topic.clone(), at)));
+        }
+        for (at, node) in nodes.iter().enumerate() {
+            if let Some(topic) = &node.topic
+                && node.operator.writes_internal_topic()
+            {
+                index.writers.entry(TopicName::new(topic)).or_insert((at, read_before(nodes, node)));
+            }
+        }
+        index
+    }
+}
+
+/// The source topic of the stream that a node processes.
+pub(super) fn read_before<'a>(
+    nodes: &'a [ProcessorNode],
+    mut node: &'a ProcessorNode,
+) -> Option<TopicName> {
+    while let Some(input) = node.input {
+        node = &nodes[input.0];
+    }
+    node.topic.as_deref().map(TopicName::new)
+}
+
 /// The tasks that read the same topics, one for each partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TaskGroup {
@@ -30,12 +67,59 @@ pub struct TaskGroup {
 }
 
 impl Program {
+    /// The node that writes an internal topic which the program also reads.
+    pub(super) fn writer_of(&self, topic: &TopicName) -> Option<&ProcessorNode> {
+        self.index.writers.get(topic).map(|(at, _)| &self.nodes[*at])
+    }
+
+    /// For an internal topic: a topic from which its records come.
+    pub(crate) fn written_from(&self, topic: &TopicName) -> Option<TopicName> {
+        self.index.writers.get(topic)?.1.clone()
+    }
+
+    /// Whether the records in a topic depend on the tasks that read it. In such a loop, no task can be the
+    /// first to announce how far its time has advanced.
+    pub(crate) fn waits_for_itself(&self, topic: &TopicName) -> bool {
+        self.loops().contains(topic)
+    }
+
+    /// Whether records can return to a task through internal topics. Watermarks cannot pass such a cycle.
+    pub fn has_cycle(&self) -> bool {
+        !self.loops().is_empty()
+    }
+
+    /// The topics that the tasks on such a cycle read.
+    pub fn cycle_inputs(&self) -> BTreeSet<TopicName> {
+        self.loops().iter().flat_map(|topic| self.read_with(topic)).cloned().collect()
+    }
+
+    fn loops(&self) -> &BTreeSet<TopicName> {
+        let topics = self.index.groups.keys();
+        self.loops.get_or_init(|| topics.filter(|it| self.is_in_loop(it)).cloned().collect())
+    }
+
+    fn is_in_loop(&self, topic: &TopicName) -> bool {
+        let mut seen = BTreeSet::new();
+        let mut next = self.written_from(topic).into_iter().collect::<Vec<_>>();
+        while let Some(from) = next.pop() {
+            let at = self.index.groups[&from];
+            if at == self.index.groups[topic] {
+                return true;
+            }
+            if seen.insert(at) {
+                next.extend(self.groups[at].iter().filter_map(|topic| self.written_from(topic)));
+            }
+        }
+        false
+    }
+
     /// The groups of tasks in levels, each after those whose tasks write to it. A record can return to a task
     /// through each internal topic of a loop, so all levels are repeated for each of those.
     pub(crate) fn levels(&self) -> Vec<Vec<TaskGroup>> {
         let mut levels: Vec<Vec<TaskGroup>> = Vec::new();
+        let upstream_of = self.upstream(Links::Named);
         for first in self.upstream_first() {
-            let upstream = self.upstream(&first, Links::Named);
+            let upstream = upstream_of(&first);
             let has_writer =
                 |level: &Vec<TaskGroup>| level.iter().any(|it| upstream.contains(&it.inputs[0]));
             let at = levels.iter().rposition(has_writer).map_or(0, |last| last + 1);
@@ -43,8 +127,7 @@ impl Program {
             let inputs = self.read_with(&first).to_vec();
             levels[at].push(TaskGroup { changelog: self.changelog_of(&first), inputs });
         }
-        let in_loops = self.topics().iter().filter(|it| self.waits_for_itself(it)).count();
-        std::iter::repeat_n(levels, 1 + in_loops).flatten().collect()
+        std::iter::repeat_n(levels, 1 + self.loops().len()).flatten().collect()
     }
 
     /// The first topic of each group of tasks, each after those whose tasks write to it. In a loop, internal
@@ -52,10 +135,8 @@ impl Program {
     pub(crate) fn upstream_first(&self) -> Vec<TopicName> {
         let mut firsts: Vec<_> = self.first_topics().into_iter().collect();
         // Tasks have more tasks upstream than their writers have, unless both are in one loop.
-        firsts.sort_by_cached_key(|first| {
-            [Links::Possible, Links::Named, Links::Internal]
-                .map(|it| self.upstream(first, it).len())
-        });
+        let upstream = [Links::Possible, Links::Named, Links::Internal].map(|it| self.upstream(it));
+        firsts.sort_by_cached_key(|first| upstream.each_ref().map(|of| of(first).len()));
         firsts
     }
 
@@ -64,34 +145,41 @@ impl Program {
     pub(crate) fn repartitions_in_order(&self) -> Vec<TopicName> {
         let mut topics = self.topics_in_order();
         topics.retain(is_repartition);
-        topics
-            .sort_by_cached_key(|it| self.upstream(&self.read_with(it)[0], Links::Internal).len());
+        let upstream = self.upstream(Links::Internal);
+        topics.sort_by_cached_key(|topic| upstream(topic).len());
         topics
     }
 
     /// The inputs of the tasks that call a worker, and of all tasks whose records reach those.
     pub(crate) fn topics_before(&self, worker: &str) -> BTreeSet<TopicName> {
         let steps = self.nodes.iter().filter(|node| node.worker.as_deref() == Some(worker));
-        let read = steps.filter_map(|node| self.read_before(node));
+        let read = steps.filter_map(|node| read_before(&self.nodes, node));
         let firsts = read.filter_map(|topic| self.group_of(&topic).first().cloned());
-        let firsts = firsts.flat_map(|first| self.upstream(&first, Links::Named));
+        let upstream = self.upstream(Links::Named);
+        let firsts = firsts.flat_map(|first| upstream(&first));
         firsts.flat_map(|first| self.read_with(&first).to_vec()).collect()
     }
 
-    /// The first topics of the tasks whose records reach those with this first topic, including itself.
-    fn upstream(&self, first: &TopicName, links: Links) -> BTreeSet<TopicName> {
-        let mut found = BTreeSet::new();
-        let mut next = vec![first.clone()];
-        while let Some(first) = next.pop() {
-            if found.insert(first.clone()) {
-                for topic in self.read_with(&first) {
-                    let writers = self.nodes.iter().filter(|node| self.writes(node, topic, links));
-                    let read = writers.filter_map(|node| self.read_before(node));
-                    next.extend(read.filter_map(|topic| self.group_of(&topic).first().cloned()));
+    /// Returns a function that takes a topic. It gives the first topics of the tasks that read it, and of all
+    /// tasks whose records reach those.
+    fn upstream(&self, links: Links) -> impl Fn(&TopicName) -> BTreeSet<TopicName> {
+        let writers_of = |group: &Vec<TopicName>| {
+            let writes = |node: &&ProcessorNode| group.iter().any(|it| self.writes(node, it, links));
+            let writers = self.nodes.iter().filter(writes);
+            let read = writers.filter_map(|node| read_before(&self.nodes, node));
+            read.filter_map(|topic| self.index.groups.get(&topic).copied()).collect()
+        };
+        let writers: Vec<BTreeSet<usize>> = self.groups.iter().map(writers_of).collect();
+        move |topic: &TopicName| {
+            let mut found = BTreeSet::new();
+            let mut next = vec![self.index.groups[topic]];
+            while let Some(at) = next.pop() {
+                if found.insert(at) {
+                    next.extend(&writers[at]);
                 }
             }
+            found.into_iter().map(|at| self.groups[at][0].clone()).collect()
         }
-        found
     }
 
     fn writes(&self, node: &ProcessorNode, topic: &TopicName, links: Links) -> bool {

@@ -327,7 +327,9 @@ pub(crate) fn groups(
     let mut group: Vec<usize> = (0..nodes.len()).collect();
     let mut join = |one: usize, other: usize| {
         let (kept, gone) = (group[one], group[other]);
-        group.iter_mut().filter(|it| **it == gone).for_each(|it| *it = kept);
+        if kept != gone {
+            group.iter_mut().filter(|it| **it == gone).for_each(|it| *it = kept);
+        }
     };
     for (id, node) in nodes.iter().enumerate() {
         [node.input, node.with].into_iter().flatten().for_each(|other| join(id, other.0));
@@ -374,12 +376,17 @@ pub(crate) fn ranks(
     let mut ranks: BTreeMap<_, _> = topics.iter().map(|(_, topic)| (topic.clone(), 0)).collect();
     // One round per topic is enough, unless tables are joined with each other in a cycle, which has no order.
     for _ in 0..ranks.len() {
+        let mut has_changed = false;
         for (streams, tables) in &pairs {
             let behind = tables.iter().map(|table| ranks[table] + 1).max().unwrap_or_default();
             for stream in streams.difference(tables) {
                 let rank = ranks.entry(stream.clone()).or_default();
+                has_changed |= behind > *rank;
                 *rank = behind.max(*rank);
             }
+        }
+        if !has_changed {
+            break;
         }
     }
     ranks

@@ -68,6 +68,7 @@ impl Timing {
         groups: &[Vec<TopicName>],
     ) -> Result<Self, BuildError> {
         let nodes = &plan.nodes[..];
+        let graph = Graph::new(nodes);
         let stateful = plan.stateful_nodes();
         let is_table = |at: &usize| nodes[*at].operator.fills_table();
         let is_timed = |at: &usize| nodes[*at].operator == OperatorKind::Timed;
@@ -75,14 +76,14 @@ impl Timing {
         let has_weights = |at: usize| nodes[at].formats == Some(WEIGHTED);
         let after = |topic: &TopicName| {
             let sources = topics.iter().filter(|(_, other)| other == topic);
-            reach(nodes, sources.map(|(id, _)| id.0), Across::Task, |_| false)
+            graph.reach(sources.map(|(id, _)| id.0), Across::Task, |_| false)
         };
         let only_fills_tables = |topic: &TopicName| {
             let after = after(topic);
             // Few operators with state never hold a record back.
             let needs_time = |at: usize| {
                 !nodes[at].operator.needs_no_time()
-                    && (stateful.contains(&at) && !has_weights(at) || is_end(nodes, at))
+                    && (stateful.contains(&at) && !has_weights(at) || graph.is_end(at))
             };
             after.iter().all(|at| is_table(at) || !needs_time(*at))
         };
@@ -90,11 +91,11 @@ impl Timing {
         for at in &timed_nodes {
             check_place(nodes, &stateful, *at)?;
         }
-        check_workers(nodes, &stateful)?;
-        let timed = reach(nodes, timed_nodes.into_iter(), Across::Pipeline, has_weights);
+        check_workers(&graph, &stateful)?;
+        let timed = graph.reach(timed_nodes.into_iter(), Across::Pipeline, has_weights);
         let sources = topics.iter().map(|(id, _)| id.0).filter(|at| !is_internal(&nodes[*at]));
         let untimed =
-            reach(nodes, sources, Across::Pipeline, |at| is_timed(&at) || has_weights(at));
+            graph.reach(sources, Across::Pipeline, |at| is_timed(&at) || has_weights(at));
         let mut all = BTreeMap::new();
         for group in groups {
             let (tables, streams): (Vec<_>, Vec<_>) =
@@ -122,7 +123,7 @@ impl Timing {
             all.keys().filter(|topic| after(topic).iter().any(is_wanted)).cloned().collect()
         };
         let tables = leading_to(&|at| {
-            is_source_of_table(nodes, &stateful, *at) || plan.whole.contains(&ProcessorId(*at))
+            is_source_of_table(&graph, &stateful, *at) || plan.whole.contains(&ProcessorId(*at))
         });
         let first = leading_to(&|at| plan.read_first.contains(&ProcessorId(*at)));
         Ok(Self { inputs: all, tables, first, start: plan.start })
@@ -178,49 +179,73 @@ fn inputs(node: &ProcessorNode) -> impl Iterator<Item = usize> {
     node.input.into_iter().chain(with).map(|id| id.0)
 }
 
-/// Whether no node of its task receives the records of this one.
-fn is_end(nodes: &[ProcessorNode], at: usize) -> bool {
-    !nodes.iter().any(|node| inputs(node).any(|input| input == at))
-}
-
 fn is_internal(node: &ProcessorNode) -> bool {
     node.topic.as_deref().is_some_and(|topic| topic.starts_with(REPARTITION_PREFIX))
 }
 
-/// The nodes that records from these reach, including them, without passing a barrier.
-fn reach(
-    nodes: &[ProcessorNode],
-    from: impl Iterator<Item = usize>,
-    across: Across,
-    is_barrier: impl Fn(usize) -> bool,
-) -> BTreeSet<usize> {
-    let mut found = BTreeSet::new();
-    let mut next = from.collect::<Vec<_>>();
-    while let Some(at) = next.pop() {
-        if is_barrier(at) || !found.insert(at) {
-            continue;
+/// The nodes, with the ones that follow each of them.
+struct Graph<'a> {
+    nodes: &'a [ProcessorNode],
+    /// For each node, those of its task that receive its records.
+    receivers: Vec<Vec<usize>>,
+    /// The sources of each topic.
+    readers: BTreeMap<&'a str, Vec<usize>>,
+}
+
+impl<'a> Graph<'a> {
+    fn new(nodes: &'a [ProcessorNode]) -> Self {
+        let mut receivers = vec![Vec::new(); nodes.len()];
+        let mut readers = BTreeMap::<_, Vec<_>>::new();
+        for (at, node) in nodes.iter().enumerate() {
+            inputs(node).for_each(|input| receivers[input].push(at));
+            if let (None, Some(topic)) = (node.input, node.topic.as_deref()) {
+                readers.entry(topic).or_default().push(at);
+            }
         }
-        let writes = across == Across::Pipeline && nodes[at].operator == OperatorKind::Repartition;
-        let follows = |node: &ProcessorNode| {
-            inputs(node).any(|input| input == at)
-                || writes && node.input.is_none() && node.topic == nodes[at].topic
-        };
-        next.extend((0..nodes.len()).filter(|other| follows(&nodes[*other])));
+        Self { nodes, receivers, readers }
     }
-    found
+
+    /// Whether no node of its task receives the records of this one.
+    fn is_end(&self, at: usize) -> bool {
+        self.receivers[at].is_empty()
+    }
+
+    /// The nodes that records from these reach, including them, without passing a barrier.
+    fn reach(
+        &self,
+        from: impl Iterator<Item = usize>,
+        across: Across,
+        is_barrier: impl Fn(usize) -> bool,
+    ) -> BTreeSet<usize> {
+        let mut found = BTreeSet::new();
+        let mut next = from.collect::<Vec<_>>();
+        while let Some(at) = next.pop() {
+            if is_barrier(at) || !found.insert(at) {
+                continue;
+            }
+            next.extend(&self.receivers[at]);
+            let node = &self.nodes[at];
+            if across == Across::Pipeline && node.operator == OperatorKind::Repartition {
+                let readers = node.topic.as_deref().and_then(|topic| self.readers.get(topic));
+                next.extend(readers.into_iter().flatten());
+            }
+        }
+        found
+    }
 }
 
 /// Whether a node is a source whose records go only into tables, through steps without state.
-fn is_source_of_table(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>, at: usize) -> bool {
+fn is_source_of_table(graph: &Graph<'_>, stateful: &BTreeSet<usize>, at: usize) -> bool {
+    let nodes = graph.nodes;
     if nodes[at].input.is_some() {
         return false;
     }
-    let after = reach(nodes, std::iter::once(at), Across::Pipeline, |_| false);
+    let after = graph.reach(std::iter::once(at), Across::Pipeline, |_| false);
     let (tables, steps): (Vec<usize>, Vec<usize>) =
         after.into_iter().partition(|step| nodes[*step].operator.fills_table());
     let is_on_the_way = |step: &usize| {
         let kind = nodes[*step].operator;
-        let is_output = is_end(nodes, *step) && !kind.is_outlet() && !kind.writes_internal_topic();
+        let is_output = graph.is_end(*step) && !kind.is_outlet() && !kind.writes_internal_topic();
         !is_output && !stateful.contains(step)
     };
     !tables.is_empty() && steps.iter().all(is_on_the_way)
@@ -248,9 +273,10 @@ fn check_place(
 
 /// Checks that no operator with state gets the results of a worker in the same task. Only a watermark can
 /// wait for them. Another inbox keeps that waiting, so it may follow.
-fn check_workers(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Result<(), BuildError> {
+fn check_workers(graph: &Graph<'_>, stateful: &BTreeSet<usize>) -> Result<(), BuildError> {
+    let nodes = graph.nodes;
     for (at, step) in nodes.iter().enumerate().filter(|(_, node)| node.worker.is_some()) {
-        let after = reach(nodes, std::iter::once(at), Across::Task, |_| false);
+        let after = graph.reach(std::iter::once(at), Across::Task, |_| false);
         let is_wrong = |it: &&usize| **it != at && !nodes[**it].operator.has_only_inbox();
         if let Some(wrong) = after.intersection(stateful).find(is_wrong) {
             let ProcessorNode { name, site, .. } = &nodes[*wrong];
