@@ -3,7 +3,7 @@
 pub(crate) mod admin;
 mod flink;
 pub(crate) mod input;
-mod job;
+pub(crate) mod job;
 mod keys;
 mod nexmark;
 mod rows;

@@ -1,6 +1,7 @@
 //! What a materialized view costs, in multiples of a pipeline that filters the same records.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use vltava_kit::{Broker, RawClient, Tested, requests};
@@ -9,6 +10,7 @@ use crate::error::BenchError;
 use crate::queries::{FEW_KEYS, FILTER, PARTITIONS, TABLES, check_rows};
 use crate::shop::{self, execute, percentile};
 use crate::sql::admin::Admin;
+use crate::sql::job::{CpuTime, await_idle};
 use crate::sql::print_head;
 use crate::sql::tpch::source;
 use crate::vltava::find_or_build;
@@ -42,7 +44,7 @@ pub(crate) struct Options {
     /// The broker to measure; by default `vltava` next to this program, which is built if it does not exist.
     #[arg(long)]
     broker: Option<PathBuf>,
-    /// The orders. The many groups and the many rows are a fifteenth of them.
+    /// The orders. There are two of the many groups, and two of the many rows, for every fifteen of them.
     #[arg(long, default_value_t = 1_500_000, value_parser = clap::value_parser!(u32).range(1000..))]
     records: u32,
     /// How often each view is filled. The table has the medians.
@@ -79,9 +81,11 @@ fn print_ratio(name: &str, [measured, divisor]: [f64; 2], most: f64) {
 fn measure_views(options: &Options, binary: &Path) -> Tested {
     let broker = options.start(binary, 3)?;
     let records = options.records;
-    shop::fill(&broker, ("orders", PARTITIONS), shop::orders(records))?;
+    // The first half of three million orders has nearly all of their 200,000 customers.
+    let twice = records.saturating_mul(2);
+    shop::fill(&broker, ("orders", PARTITIONS), shop::orders(twice).take(records as usize))?;
     shop::fill(&broker, ("tenth", PARTITIONS), shop::orders(records / 10))?;
-    let buyers = shop::customers(records).take(records as usize / 15);
+    let buyers = shop::customers(twice).take(twice as usize / 15);
     shop::fill(&broker, ("customers", PARTITIONS), buyers)?;
     shop::fill(&broker, ("regions", PARTITIONS), shop::regions())?;
     let mut client = shop::connect(&broker, "vltava")?;
@@ -117,12 +121,14 @@ fn fill_view(broker: &Broker, name: &str, query: &str) -> Tested<f64> {
     fill(broker, name, &format!("CREATE MATERIALIZED VIEW {name} AS {query}"))
 }
 
-/// Creates a statement, and returns the node's CPU seconds until that has processed all its input.
+/// Creates a statement, and returns the node's CPU seconds until that has processed all its input. They
+/// include its checkpoints and its index, and nothing of the previous statement.
 fn fill(broker: &Broker, name: &str, create: &str) -> Tested<f64> {
-    let (admin, before) = (Admin::of(broker), broker.cpu_time()?);
+    let cpu_time = || Ok(CpuTime { total: broker.cpu_time()?, compiling: Duration::ZERO });
+    let (admin, before) = (Admin::of(broker), await_idle(cpu_time)?.total);
     admin.run(create)?;
     admin.catch_up(name, Some(0))?;
-    let seconds = broker.cpu_time()?.saturating_sub(before).as_secs_f64();
+    let seconds = await_idle(cpu_time)?.total.saturating_sub(before).as_secs_f64();
     admin.check(name)?;
     Ok(seconds)
 }

@@ -40,10 +40,10 @@ pub(super) trait Job {
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct CpuTime {
-    pub(super) total: Duration,
+pub(crate) struct CpuTime {
+    pub(crate) total: Duration,
     /// The time of the JIT compilers, which is included in `total`.
-    pub(super) compiling: Duration,
+    pub(crate) compiling: Duration,
 }
 
 impl CpuTime {
@@ -122,7 +122,7 @@ pub(super) fn warm_up(
 }
 
 /// Waits until compilations, compactions and checkpoints have ended. Returns the CPU time up to then.
-pub(super) fn await_idle(
+pub(crate) fn await_idle(
     cpu_time: impl Fn() -> Result<CpuTime, BenchError>,
 ) -> Result<CpuTime, BenchError> {
     let end = Instant::now() + IDLE_WITHIN;

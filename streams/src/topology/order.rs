@@ -39,7 +39,10 @@ impl TopicIndex {
             if let Some(topic) = &node.topic
                 && node.operator.writes_internal_topic()
             {
-                index.writers.entry(TopicName::new(topic)).or_insert((at, read_before(nodes, node)));
+                index
+                    .writers
+                    .entry(TopicName::new(topic))
+                    .or_insert((at, read_before(nodes, node)));
             }
         }
         index
@@ -164,7 +167,8 @@ impl Program {
     /// tasks whose records reach those.
     fn upstream(&self, links: Links) -> impl Fn(&TopicName) -> BTreeSet<TopicName> {
         let writers_of = |group: &Vec<TopicName>| {
-            let writes = |node: &&ProcessorNode| group.iter().any(|it| self.writes(node, it, links));
+            let writes =
+                |node: &&ProcessorNode| group.iter().any(|it| self.writes(node, it, links));
             let writers = self.nodes.iter().filter(writes);
             let read = writers.filter_map(|node| read_before(&self.nodes, node));
             read.filter_map(|topic| self.index.groups.get(&topic).copied()).collect()

@@ -94,8 +94,7 @@ impl Timing {
         check_workers(&graph, &stateful)?;
         let timed = graph.reach(timed_nodes.into_iter(), Across::Pipeline, has_weights);
         let sources = topics.iter().map(|(id, _)| id.0).filter(|at| !is_internal(&nodes[*at]));
-        let untimed =
-            graph.reach(sources, Across::Pipeline, |at| is_timed(&at) || has_weights(at));
+        let untimed = graph.reach(sources, Across::Pipeline, |at| is_timed(&at) || has_weights(at));
         let mut all = BTreeMap::new();
         for group in groups {
             let (tables, streams): (Vec<_>, Vec<_>) =
