@@ -98,7 +98,6 @@ impl Rules {
     pub(crate) fn of_query(catalog: &dyn Catalog) -> Self {
         let dialect = catalog.origin().dialect;
         Self {
-            stores_distinct_values: true,
             combines_changes: true,
             derives_growth: true,
             keeps_spellings: true,

@@ -158,4 +158,7 @@ fn second_dialect_keeps_its_sets() {
     driver.send("a", record(0, 0, &json!([1, 2, 1])));
     assert_eq!(results(&mut driver).last(), Some(&json!({ "n": 2 })));
     assert_eq!(stored(&mut driver), [0; 0]);
+    let text = format!("{ELEMENTS} SELECT count(DISTINCT v) AS n FROM {SESSION}");
+    let query = plan(&mut Cluster::second(), &text);
+    assert!(query.stores.iter().all(|store| !store.name.starts_with("distinct-")));
 }

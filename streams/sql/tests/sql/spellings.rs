@@ -138,7 +138,10 @@ fn groups_of_a_stream_show_one_of_their_records() {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
             let rows: Vec<_> = (0..25).map(|_| row(&mut random, has_others)).collect();
             let mut driver = pipeline(true, options, &text);
-            let mut cluster = Cluster::second();
+            // The sets that dialect 2 has for these windows keep only the keys of distinct values.
+            let has_sets =
+                !has_others && (input.starts_with("HOP") || input.starts_with("SESSION"));
+            let mut cluster = Cluster { has_third_dialect: has_sets, ..Cluster::default() };
             for (at, row) in (0..).zip(&rows) {
                 let record = TestRecord::keyless(row.0.clone()).at(Timestamp(START.0 + at));
                 cluster.send("t", record.clone());
