@@ -231,6 +231,30 @@ fn row_of_a_subtotal_fails_only_while_it_has_a_match() {
 }
 
 #[test]
+fn subtotals_do_not_change_the_number_of_failing_rows() {
+    let query =
+        "AS SELECT sum(6 / amount) AS x FROM TABLE(orders) o JOIN regions r ON o.region = r.id";
+    for is_small in [false, true] {
+        let size = TopicSize { records: if is_small { 0 } else { 10_000 }, bytes: 0 };
+        let cluster = Cluster { sizes: [("regions", Some(size))].into(), ..cluster() };
+        let plan = view(&cluster, query);
+        assert_eq!(has_subtotals(&plan), is_small);
+        let mut running = Running::new(&cluster, &plan);
+        let [wrong, right] = [r#"{"region":1,"amount":0}"#, r#"{"region":1,"amount":3}"#];
+        for (topic, records, failing) in [
+            ("orders", &[("a", wrong), ("b", wrong)][..], 0),
+            ("regions", &[("1", r#"{"id":1}"#)][..], 2),
+            ("orders", &[("c", wrong)][..], 3),
+            ("orders", &[("a", right)][..], 2),
+            ("orders", &[("b", right), ("c", right)][..], 0),
+        ] {
+            running.write(topic, records);
+            assert_eq!(running.stepper.failing_rows(), failing, "{is_small} {records:?}");
+        }
+    }
+}
+
+#[test]
 fn sizes_decide_the_plan_of_a_new_statement_only() {
     let size = |records, gibibytes: u64| Some(TopicSize { records, bytes: gibibytes << 30 });
     for (orders, regions, options, width, is_small) in [

@@ -25,7 +25,7 @@ use crate::plan::subtotals;
 use crate::plan::tree::weighted::TableGroup;
 use crate::plan::tree::{AggregateCall, Key, KeyForm, Node, Slots};
 use crate::value::encoding::{read_integer, write_integer};
-use crate::value::{self, Failure, Value, write_value};
+use crate::value::{self, Failure, Value, read_value, write_value};
 
 const GROUPS: usize = 0;
 /// The typed key of no values, with which all packed keys start.
@@ -131,6 +131,12 @@ impl Group {
     }
 }
 
+/// Whether the key of a subtotal ends with the reason of a failure.
+fn has_failed(key: &[u8]) -> bool {
+    let mut packed = key.strip_prefix(NO_VALUES).unwrap_or_default();
+    std::iter::from_fn(|| read_value(&mut packed)).last().is_some_and(|last| !last.is_null())
+}
+
 impl WeightedOperator for Group {
     const KIND: OperatorKind = OperatorKind::Group;
     const STORES: &'static [&'static str] = &["", ".values"];
@@ -147,7 +153,8 @@ impl WeightedOperator for Group {
         let (spelling, mut stored) = Spelling::split(state.get(GROUPS, call.key).unwrap_or(&[0]));
         shown.extend_from_slice(spelling.0);
         let mut may_change_spelling = call.cursor.is_some();
-        let mut rows: i64 = intact(read_integer(&mut stored))?;
+        let rows_before: i64 = intact(read_integer(&mut stored))?;
+        let mut rows = rows_before;
         self.aggregates.iter_mut().try_for_each(|(_, bag)| bag.read(&mut stored))?;
         old.extend_from_slice(stored);
         // A call pauses only while it moves a percentile, and has added its changes by then.
@@ -187,14 +194,17 @@ impl WeightedOperator for Group {
         if !is_done {
             return Ok(Progress::Paused(vec![0]));
         }
-        if old != new || is_respelled {
+        // Each row of a subtotal that has failed is a failing row after the joins.
+        let counts_rows = self.emits_states && has_failed(call.key);
+        let weights = if counts_rows { [rows_before, rows] } else { [1, 1] };
+        if old != new || is_respelled || weights[0] != weights[1] {
             match call.key.strip_prefix(NO_VALUES) {
                 Some(packed) => values.extend_from_slice(packed),
                 None => write_value(Value::Text(intact(str::from_utf8(call.key).ok())?), values),
             }
             let (after, _) = Spelling::split(bytes);
-            emit((&self.letter_header, before.packed().unwrap_or(values)), old, -1, out);
-            emit((&self.letter_header, after.packed().unwrap_or(values)), new, 1, out);
+            emit((&self.letter_header, before.packed().unwrap_or(values)), old, -weights[0], out);
+            emit((&self.letter_header, after.packed().unwrap_or(values)), new, weights[1], out);
         }
         Ok(Progress::Done)
     }
