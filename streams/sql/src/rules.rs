@@ -43,6 +43,8 @@ pub(crate) struct Rules {
     pub(crate) reads_compacted_as_table: bool,
     /// A table that a statement writes has a declaration with the types and the key of the result.
     pub(crate) declares_results: bool,
+    /// A list with `DISTINCT` is sorted, and has only one of two equal intervals.
+    pub(crate) sorts_distinct_lists: bool,
     /// Plain views are expanded, and a statement may have more relations.
     pub(crate) has_views: bool,
 
@@ -129,6 +131,7 @@ impl Rules {
             has_schemas: language >= 3,
             reads_compacted_as_table: language >= 3,
             declares_results: language >= 3,
+            sorts_distinct_lists: language >= 3,
             has_views: language >= 3,
 
             preserves_types: plan >= 2,

@@ -49,6 +49,8 @@ pub(crate) enum Aggregate {
     /// The lists with `ORDER BY`.
     SortedArray,
     SortedText,
+    /// A sorted array that has one of the values with each sort key. Equal intervals differ as JSON.
+    DistinctArray,
     /// The value of the first row in some order.
     First,
     Last,
@@ -221,7 +223,7 @@ impl Aggregate {
     }
 
     fn is_sorted_list(self) -> bool {
-        matches!(self, Self::SortedArray | Self::SortedText)
+        matches!(self, Self::SortedArray | Self::SortedText | Self::DistinctArray)
     }
 
     pub(crate) fn has_sum(self) -> bool {
@@ -449,8 +451,9 @@ impl<'a> Accumulator<'a> {
         match self.aggregate {
             Aggregate::ArrayAgg => self.list.to_array(arena),
             Aggregate::StringAgg => self.list.to_text(arena),
-            Aggregate::SortedArray => self.list.sorted(arena)?.to_array(arena),
-            Aggregate::SortedText => self.list.sorted(arena)?.to_text(arena),
+            Aggregate::SortedArray => self.list.sorted(false, arena)?.to_array(arena),
+            Aggregate::DistinctArray => self.list.sorted(true, arena)?.to_array(arena),
+            Aggregate::SortedText => self.list.sorted(false, arena)?.to_text(arena),
             Aggregate::First | Aggregate::Last => input::chosen(self.value, arena),
             _ => self.scalar(),
         }

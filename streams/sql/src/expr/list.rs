@@ -80,11 +80,15 @@ impl<'a> List<'a> {
         self.pieces.iter().flat_map(|&piece| piece.split(SEPARATOR)).map(Value::Json)
     }
 
-    /// Sorts rows whose first element is their sort key, and removes that element.
-    pub(super) fn sorted(&self, arena: &'a Arena) -> Result<Self, Failure> {
+    /// Sorts rows whose first element is their sort key, and removes that element. With `is_distinct`,
+    /// only the first row with each key remains.
+    pub(super) fn sorted(&self, is_distinct: bool, arena: &'a Arena) -> Result<Self, Failure> {
         let mut pieces: SmallVec<[&'a str; 3]> =
             self.pieces.iter().flat_map(|&piece| piece.split(SEPARATOR)).collect();
         pieces.sort_unstable();
+        if is_distinct {
+            pieces.dedup_by(|row, first| row.split(',').next() == first.split(',').next());
+        }
         for row in &mut pieces {
             let mut out = arena.writer();
             write!(out, "[{}", row.split_once(',').ok_or_else(Failure::damaged)?.1);

@@ -100,6 +100,7 @@ impl Names<'_, '_> {
                 .check_dialect(&format!("{} over a table", call.name.text), call.name.span)?;
         }
         let aliases = std::mem::take(&mut self.aliases);
+        let function = function.of_call(call, self.binder.rules.sorts_distinct_lists);
         let (function, program) = function.bind(call, self)?;
         self.typing_of(expr)?;
         let text = self.describe(expr);

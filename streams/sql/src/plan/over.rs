@@ -162,6 +162,7 @@ impl Names<'_, '_> {
                 if function.is_list() && call.order_by.is_empty() && !call.is_distinct {
                     call.order_by.clone_from(&over.order_by);
                 }
+                let function = function.of_call(&call, self.binder.rules.sorts_distinct_lists);
                 let (function, program) = function.bind(&call, self)?;
                 let input = self.binder.assign(program, &format!("input of {text}"), before);
                 let is_distinct = call.is_distinct && !function.is_extreme();

@@ -89,7 +89,7 @@ pub(crate) fn write<'a>(
 }
 
 /// The same text for equal values.
-pub(super) fn canonical<'a>(value: Value<'a>, arena: &'a Arena) -> Result<&'a str, Failure> {
+pub(crate) fn canonical<'a>(value: Value<'a>, arena: &'a Arena) -> Result<&'a str, Failure> {
     let mut out = arena.row_writer();
     write(value, Style::Key, &mut out, arena)?;
     out.finish()

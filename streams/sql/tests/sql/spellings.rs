@@ -164,6 +164,37 @@ fn groups_of_a_stream_show_one_of_their_records() {
 }
 
 #[test]
+fn distinct_list_is_sorted_and_has_one_of_equal_values() {
+    let mut cluster = Cluster::default();
+    let rows = [
+        r#"{"term":"360 days","n":10,"o":{"x":1,"y":2},"s":"b"}"#,
+        r#"{"term":"1 year","n":9,"o":{"y":2,"x":1},"s":"a"}"#,
+        r#"{"term":"2 days","n":9,"o":{"x":1,"y":2},"s":"b"}"#,
+        r#"{"o":{"x":1,"y":2}}"#,
+    ];
+    for (key, row) in rows.into_iter().enumerate() {
+        cluster.send("t", TestRecord::new(key.to_string(), row));
+    }
+    for (aggregate, expected) in [
+        ("array_agg(DISTINCT term::interval)", r#"["2 days","1 year",null]"#),
+        (
+            "array_agg(DISTINCT term::interval ORDER BY term::interval DESC)",
+            r#"[null,"1 year","2 days"]"#,
+        ),
+        ("array_agg(DISTINCT n) FILTER (WHERE n > 0)", "[9,10]"),
+        ("jsonb_array_length(jsonb_agg(DISTINCT o))", "1"),
+        ("string_agg(DISTINCT s, '+')", r#""a+b""#),
+    ] {
+        for input in ["t", "TABLE(t)", "SESSION(t, _time, INTERVAL '1 hour') GROUP BY window_start"]
+        {
+            let text = format!("SELECT {aggregate} AS a FROM {input}");
+            let answer = cluster.run(&plan(&cluster, &text), Mode::Answer, LIMITS).unwrap();
+            assert_eq!(values(&answer), [format!(r#"{{"a":{expected}}}"#)], "{text}");
+        }
+    }
+}
+
+#[test]
 fn only_spelled_keys_add_state_and_only_in_dialect_3() {
     for input in ["t", "TABLE(t)"] {
         let run = |has_third_dialect, a: &str| {

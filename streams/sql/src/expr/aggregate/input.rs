@@ -15,11 +15,21 @@ use crate::ast::{Call, Expr, ExprKind, OrderBy};
 use crate::error::SqlError;
 use crate::expr::functions::Param;
 use crate::expr::{Outcome, Program, Run, Scope, canonical, compile, constant};
-use crate::value::{Arena, Failure, Value, Writer, read_value, write_sort_key, write_value};
+use crate::value::{Arena, Failure, Value, Writer, jsonb, read_value, write_sort_key, write_value};
 
 const SORT_KEYS_MAX: usize = 16;
 
 impl Aggregate {
+    /// What to [bind](Self::bind) for a call. `sorts` is the rule `sorts_distinct_lists`.
+    pub(crate) fn of_call(self, call: &Call, sorts: bool) -> Self {
+        match self {
+            _ if !call.is_distinct || !sorts => self,
+            Self::ArrayAgg => Self::DistinctArray,
+            Self::StringAgg => Self::SortedText,
+            _ => self,
+        }
+    }
+
     /// Checks the form of a call. Returns the aggregate with its parameters, and what a row adds to it: NULL
     /// where `FILTER` does not hold. `DISTINCT` and `OVER` are left to the caller.
     pub(crate) fn bind(
@@ -49,9 +59,14 @@ impl Aggregate {
                 (at_fraction(it, fraction, false)?, value.clone())
             }
             (Self::Percentile(_), [value], []) if name == "median" => (self, value.clone()),
+            (Self::DistinctArray, [value], order) | (Self::SortedText, [value, _], order) => {
+                let own =
+                    [OrderBy { expr: value.clone(), is_descending: false, nulls_first: false }];
+                let order = if order.is_empty() { &own[..] } else { order };
+                return Ok((self, input.sorted(self, &list_row(call), order)?));
+            }
             (Self::ArrayAgg, [_], order) | (Self::StringAgg, [_, _], order) => {
-                // Unlike `ARRAY[…]`, this takes values of different types.
-                let row = Expr::call("jsonb_build_array", span, call.args.clone());
+                let row = list_row(call);
                 if !order.is_empty() {
                     let list =
                         if self == Self::ArrayAgg { Self::SortedArray } else { Self::SortedText };
@@ -117,6 +132,11 @@ impl Aggregate {
     }
 }
 
+/// The arguments of a list as an array. Unlike `ARRAY[…]`, this takes values of different types.
+fn list_row(call: &Call) -> Expr {
+    Expr::call("jsonb_build_array", call.name.span, call.args.clone())
+}
+
 struct Input<'a> {
     call: &'a Call,
     scope: &'a mut dyn Scope,
@@ -150,7 +170,8 @@ impl Input<'_> {
         let parts = [&passes, value].into_iter().chain(order.iter().map(|key| &key.expr));
         let parts = parts.map(|it| self.filtered(it)).collect::<Result<Vec<_>, _>>()?;
         // Only `arg_min` and `arg_max` skip NULLs.
-        let required = if call.order_by.is_empty() { parts.len() } else { 1 };
+        let required =
+            if call.order_by.is_empty() && !function.is_list() { parts.len() } else { 1 };
         let order: Vec<_> = order.iter().map(|key| (key.is_descending, key.nulls_first)).collect();
         let run: Run = Arc::new(move |values, arena| {
             if values[..required].iter().any(|it| it.is_null()) {
@@ -159,6 +180,12 @@ impl Input<'_> {
             let mut bytes = arena.buffer();
             let mut out = arena.row_writer();
             for (&key, &(is_descending, nulls_first)) in values[2..].iter().zip(&order) {
+                let key = match key {
+                    Value::Json(_) if function == Aggregate::DistinctArray => {
+                        Value::Json(jsonb::canonical(key, arena)?)
+                    }
+                    _ => key,
+                };
                 write_sort_key(key, is_descending, nulls_first, &mut bytes);
             }
             if let (true, Value::Json(row)) = (function.is_list(), values[1]) {
