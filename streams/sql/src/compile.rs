@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use vltava_protocol::ids::RESULTS_PREFIX;
+use vltava_protocol::ids::{RESULTS_PREFIX, TopicName};
 use vltava_schemas::Schema;
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{BuildError, OnError, Site, Start, Timestamp, Topology};
@@ -71,8 +71,8 @@ pub struct Plan {
     pub limit: Option<u64>,
     /// For a query without `FROM`: its only row, as JSON, or none. Such a plan has no topology.
     pub constant: Option<Vec<Vec<u8>>>,
-    /// Whether its rows can return to a task through internal topics.
-    has_cycle: bool,
+    /// The topics of the tasks to which its rows can return through internal topics.
+    cycle_inputs: BTreeSet<TopicName>,
     /// For each stream, the stores that can keep a row for each of its records.
     pub(crate) growing: BTreeMap<String, Vec<String>>,
     name: String,
@@ -135,10 +135,17 @@ impl Plan {
             Target::Topic(topic) => Some(topic.text.clone()),
             Target::Database { .. } | Target::Worker(_) => None,
         };
-        let plan =
-            Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)?;
-        // A stream on a cycle cannot wait for its tables, so its lookups would miss their rows.
-        if plan.has_cycle && !catalog.origin().is_stored {
+        let bind = |moved| {
+            let bound = bind_pipeline(create, catalog, moved)?;
+            Self::new(bound, &create.name.text, topic.clone(), create.name.span)
+        };
+        let mut plan = bind(BTreeSet::new())?;
+        // A stream on a cycle cannot wait for its tables, so its lookups would miss their rows. Each cycle
+        // passes a task that uses the partitions of an input as they are.
+        if !plan.cycle_inputs.is_empty() && plan.tree.rules.avoids_cycles {
+            plan = bind(plan.cycle_inputs)?;
+        }
+        if !plan.cycle_inputs.is_empty() && !catalog.origin().is_stored {
             let message = "the rows of a lookup would return to the task that reads its table, so a later \
                 lookup could miss rows";
             return Err(SqlError::new(
@@ -232,7 +239,7 @@ impl Plan {
             is_sorted: !output.order.is_empty(),
             limit: None,
             constant: None,
-            has_cycle: false,
+            cycle_inputs: BTreeSet::new(),
             growing: BTreeMap::new(),
             name: name.to_owned(),
             words: String::new(),
@@ -265,7 +272,7 @@ impl Plan {
                 return Ok(Self { stores: shared.stores, tree, ..plan });
             }
         }
-        Ok(Self { stores: lowered.stores, has_cycle: program.has_cycle(), ..plan })
+        Ok(Self { stores: lowered.stores, cycle_inputs: program.cycle_inputs(), ..plan })
     }
 
     /// The topic to which a topology with this name writes its results. A database follows an internal one.

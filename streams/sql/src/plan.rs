@@ -57,6 +57,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
+use vltava_protocol::ids::TopicName;
 use vltava_schemas::Type;
 use vltava_schemas::limits::Budget;
 use vltava_streams::Timestamp;
@@ -106,20 +107,24 @@ pub(crate) struct Bound {
     pub(crate) reads: Vec<Input>,
 }
 
+/// The topics in `moved` are treated as with the option `repartition`.
 pub(crate) fn bind_pipeline(
     create: &CreatePipeline,
     catalog: &dyn Catalog,
+    moved: BTreeSet<TopicName>,
 ) -> Result<Bound, SqlError> {
+    let mut options = Options::of_pipeline(&create.name.text, &create.options)?;
+    options.moved = moved;
     let views = ParsedViews::new();
-    bind_pipeline_with(create, catalog, &views).map_err(|error| views.explain(error))
+    bind_pipeline_with(create, options, catalog, &views).map_err(|error| views.explain(error))
 }
 
 fn bind_pipeline_with(
     create: &CreatePipeline,
+    options: Options,
     catalog: &dyn Catalog,
     views: &ParsedViews,
 ) -> Result<Bound, SqlError> {
-    let options = Options::of_pipeline(&create.name.text, &create.options)?;
     if let Some((_, span)) = options.on_error.filter(|_| create.view.is_none()) {
         let help = "leave it out: a pipeline always skips the rows that fail";
         return Err(SqlError::new(span, "only a materialized view has the option on_error", help));

@@ -84,6 +84,8 @@ pub(crate) struct Rules {
     pub(crate) keeps_spellings: bool,
     /// The operators over tables have their own number of partitions, and the option `partitions` exists.
     pub(crate) has_width: bool,
+    /// An input is repartitioned if the tasks would otherwise form a cycle.
+    pub(crate) avoids_cycles: bool,
     /// Rows are grouped before their joins with small tables.
     pub(crate) groups_below_joins: bool,
 }
@@ -150,6 +152,7 @@ impl Rules {
             combines_changes: plan >= 3,
             derives_growth: plan >= 3,
             has_width: plan >= 3,
+            avoids_cycles: plan >= 3,
             groups_below_joins: plan >= 3,
             keeps_spellings: plan >= 3,
         }

@@ -324,6 +324,12 @@ impl Pipeline {
         self.shared.levels()
     }
 
+    /// See [`Program::has_cycle`].
+    #[doc(hidden)]
+    pub fn has_cycle(&self) -> bool {
+        self.program().has_cycle()
+    }
+
     /// `None` unless it is the pipeline of a materialized view.
     #[doc(hidden)]
     pub fn on_error(&self) -> Option<OnError> {

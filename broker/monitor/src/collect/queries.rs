@@ -185,7 +185,8 @@ impl Collector {
         let mut reports =
             PipelineReport::combine(responses.parts.into_iter().flatten(), &unanswered);
         for report in &mut reports {
-            if let Some(pipeline) = self.shared.node.pipelines.get(&report.status.name) {
+            let pipeline = self.shared.node.pipelines.get(&report.status.name);
+            if let Some(pipeline) = &pipeline {
                 pipeline.describe_starts(&mut report.status);
             }
             visible::hide_in_status(&mut report.status, &self.access);
@@ -193,6 +194,9 @@ impl Collector {
                 super::statements::stats(&report.status, &self.shared.node.metadata.image());
             if let Some((statement, stats)) = report.status.statement.as_mut().zip(stats) {
                 statement.warnings = vltava_findings::rules::statement_warnings(&stats);
+                if pipeline.is_some_and(|it| it.has_cycle()) {
+                    statement.warnings.insert(0, super::statements::CYCLE.to_owned());
+                }
             }
         }
         super::statements::warn_of_halted_writers(&mut reports, &self.shared.node.metadata.image());

@@ -11,6 +11,10 @@ use vltava_sql::run::SECONDS_AS_MILLIS;
 use vltava_streams::weighted::{RETAINED_BYTES_MAX, is_weighted};
 use vltava_streams::{JoinCounts, NodeStatus, OperatorKind, PipelineReport, PipelineStatus};
 
+/// The warning for a statement of release 1.0 or 1.1 whose tasks form a cycle. No new statement gets one.
+pub(super) const CYCLE: &str = "Its lookups can miss rows, because its tasks form a cycle, in which a \
+    stream cannot wait for its tables. Create it again with the option `repartition = true`.";
+
 /// `None` for a pipeline in Rust.
 pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<StatementStats> {
     let statement = image.statements.get(&status.name)?;

@@ -249,8 +249,9 @@ impl<'a> Binder<'a> {
             Some(ValueOf { topic: topic.to_owned(), added: Vec::new() });
         let node = Node::new(Source::Scan { topic: topic.to_owned(), reading, record }, span);
         // Producers have chosen partitions by the encoded keys.
-        let is_misplaced =
-            !is_catalog && self.declare(topic, record, span)? || self.options.repartition;
+        let is_misplaced = !is_catalog && self.declare(topic, record, span)?
+            || self.options.repartition
+            || self.options.moved.contains(topic);
         let selected = selected.map(|name| self.select_message(record, name)).transpose()?;
         let key = self.member(record, &Member::Key);
         let own = Key { slots: vec![key], form: KeyForm::Topic };

@@ -1,5 +1,6 @@
 //! The options of a pipeline, and the constants in them and in the arguments of functions in `FROM`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use vltava_protocol::ids::TopicName;
@@ -57,6 +58,8 @@ pub(crate) struct Options {
     pub(crate) on_error: Option<(OnError, Span)>,
     /// Never rely on how producers have partitioned a topic.
     pub(crate) repartition: bool,
+    /// The topics for which the planner has decided the same.
+    pub(crate) moved: BTreeSet<TopicName>,
     /// The option `partitions`, and where it is written.
     pub(crate) partitions: Option<(i32, Span)>,
     pub(crate) matches_limit: Option<usize>,
@@ -130,6 +133,7 @@ impl Options {
             emit: None,
             on_error: None,
             repartition: false,
+            moved: BTreeSet::new(),
             partitions: None,
             matches_limit: None,
             limits: Limits::default(),

@@ -5,6 +5,7 @@
 mod answers;
 mod chains;
 mod copies;
+mod cycles;
 mod debezium;
 mod dialects;
 mod distinct;
