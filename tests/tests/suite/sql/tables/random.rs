@@ -5,12 +5,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use vltava_sql::{DIALECT, SECOND_DIALECT};
 use vltava_streams::weighted::plant;
 
 use super::history::{self, Event, INVALID, STREAM, TOPICS};
 use super::log::Log;
 use super::pipeline::Pipeline;
-use super::rows::{as_json, compare_with_postgres};
+use super::rows::{as_json, compare, compare_with_postgres};
 use super::statements::{self, ours, theirs};
 use super::{Checked, Postgres};
 
@@ -58,7 +59,8 @@ struct Case {
     events: Vec<Event>,
 }
 
-/// Checks a case for each seed. `VLTAVA_TEST_STATEMENT` replaces the random statements.
+/// Checks a case for each seed, in dialects 2 and 3 by turns. `VLTAVA_TEST_STATEMENT` replaces the random
+/// statements.
 pub(crate) fn check(seeds: Range<u64>, postgres: &mut Postgres<'_>) {
     postgres(&format!("CREATE TEMP TABLE shape ({COLUMNS})")).unwrap();
     let given = std::env::var("VLTAVA_TEST_STATEMENT").ok();
@@ -74,7 +76,8 @@ pub(crate) fn check(seeds: Range<u64>, postgres: &mut Postgres<'_>) {
                 if failed.len() < REDUCED_MAX {
                     error = case.reduce_history(error, postgres);
                 }
-                println!("seed {seed}: {}\n{error}\n", ours(&case.statement));
+                let statement = ours(&case.statement);
+                println!("seed {seed}, dialect {}: {statement}\n{error}\n", case.dialect());
                 failed.push(seed);
             }
         }
@@ -110,6 +113,10 @@ impl Case {
         let statement = queries.pop().unwrap();
         let topics: Vec<_> = TOPICS.into_iter().filter(|it| statement.contains(it)).collect();
         (Self { seed, statement, events: history::generate(&mut random, &topics) }, queries)
+    }
+
+    fn dialect(&self) -> u16 {
+        if self.seed.is_multiple_of(2) { SECOND_DIALECT } else { DIALECT }
     }
 
     /// Continues with the first subquery that fails alone, and returns its error.
@@ -151,6 +158,7 @@ impl Case {
     fn run(&self, postgres: &mut Postgres<'_>) -> Checked<bool> {
         let mut random = ChaCha8Rng::seed_from_u64(!self.seed);
         let mut log = Log::new(&format!("CREATE TABLE declared ({COLUMNS})"), 1);
+        log.dialect = self.dialect();
         for topic in TOPICS {
             log.create(topic, random.random_range(1..4)).is_marked = topic == "marked";
         }
@@ -207,8 +215,12 @@ impl Case {
         }
         let queried =
             log.query(&ours(&self.statement)).map_err(|it| format!("as a query: {it}"))?;
-        // A pipeline of dialect 2 shows the keys of its groups without trailing zeros, unlike its query.
-        compare_with_postgres(&rows, &queried).map_err(|it| format!("with the query: {it}"))?;
+        if log.dialect == SECOND_DIALECT {
+            // Such a pipeline shows the keys of its groups without trailing zeros, unlike its query.
+            compare_with_postgres(&rows, &queried).map_err(|it| format!("with the query: {it}"))?;
+        } else {
+            compare("the query", &rows, &queried)?;
+        }
         pipeline.compare_with_a_new_one(log)?;
         pipeline.check_that_rereading_changes_nothing(log, "declared")?;
         Ok(has_rows)
