@@ -6,6 +6,7 @@
   <packaging>pom</packaging>
   <description>Flink SQL, to be measured beside Vltava's statements</description>
   <properties>
+    <!-- The recorded results have this version, and the connector for Kafka is built with it. -->
     <flink.version>2.2.1</flink.version>
     <output.directory>target</output.directory>
   </properties>
@@ -52,7 +53,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>

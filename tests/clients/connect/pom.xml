@@ -5,9 +5,8 @@
   <version>1</version>
   <description>Kafka Connect with its connectors for files, MirrorMaker, and Debezium</description>
   <properties>
-    <!-- The connectors for files and MirrorMaker are not published for 4.4.0. -->
-    <kafka.version>4.3.1</kafka.version>
-    <maven.compiler.release>17</maven.compiler.release>
+    <kafka.version>4.4.0</kafka.version>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <output.directory>target</output.directory>
   </properties>
@@ -30,9 +29,9 @@
     <dependency>
       <groupId>io.debezium</groupId>
       <artifactId>debezium-connector-postgres</artifactId>
-      <version>3.7.1.Final</version>
+      <version>3.8.0.Final</version>
     </dependency>
-    <!-- Without it, nobody learns why a connector has failed. -->
+    <!-- Without it, nobody learns why a connector has failed. The version is that of Kafka's SLF4J. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
@@ -45,17 +44,17 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.13.0</version>
+        <version>3.16.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>

@@ -5,8 +5,9 @@
   <version>1</version>
   <description>Apache Flink in one process, with its connector for Kafka</description>
   <properties>
-    <flink.version>2.2.1</flink.version>
-    <maven.compiler.release>17</maven.compiler.release>
+    <!-- Later releases lack some artifacts, such as flink-connector-base. -->
+    <flink.version>2.3.0</flink.version>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <output.directory>target</output.directory>
   </properties>
@@ -21,6 +22,7 @@
       <artifactId>flink-clients</artifactId>
       <version>${flink.version}</version>
     </dependency>
+    <!-- Its newest release is built with Flink 2.2. -->
     <dependency>
       <groupId>org.apache.flink</groupId>
       <artifactId>flink-connector-kafka</artifactId>
@@ -32,7 +34,7 @@
       <artifactId>flink-connector-base</artifactId>
       <version>${flink.version}</version>
     </dependency>
-    <!-- Without it, nobody learns why a job has failed. -->
+    <!-- Without it, nobody learns why a job has failed. The version is that of Flink's SLF4J. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
@@ -45,17 +47,17 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.13.0</version>
+        <version>3.16.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-resources-plugin</artifactId>
-        <version>3.3.1</version>
+        <version>3.5.0</version>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>

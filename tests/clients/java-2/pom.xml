@@ -3,8 +3,12 @@
   <groupId>vltava</groupId>
   <artifactId>old-java-client</artifactId>
   <version>1</version>
-  <packaging>pom</packaging>
   <description>The console tools of Kafka 2.8, with its Java client</description>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+    <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
+    <output.directory>target</output.directory>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>org.apache.kafka</groupId>
@@ -13,11 +17,22 @@
     </dependency>
   </dependencies>
   <build>
+    <directory>${output.directory}</directory>
     <plugins>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
+        <artifactId>maven-compiler-plugin</artifactId>
+        <version>3.16.0</version>
+      </plugin>
+      <plugin>
+        <groupId>org.apache.maven.plugins</groupId>
+        <artifactId>maven-resources-plugin</artifactId>
+        <version>3.5.0</version>
+      </plugin>
+      <plugin>
+        <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>

@@ -49,13 +49,13 @@ def build():
         return not file.exists() or any(source.stat().st_mtime > file.stat().st_mtime for source in inputs)
 
     if is_stale(jars, [pom]):
-        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+        goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
         subprocess.run(["mvn", "-q", "-B", "-f", pom, goal, f"-Dmdep.outputFile={jars}"], check=True)
         jars.touch()
     path = jars.read_text()
     if is_stale(methods, [jars, *sources]):
         options = [f"-J{option}" for option in JVM]
-        subprocess.run(["javac", *options, "-proc:none", "-cp", path, "-d", root, *sources], check=True)
+        subprocess.run(["javac", *options, "--release", "25", "-proc:none", "-cp", path, "-d", root, *sources], check=True)
         (root / "META-INF/services").mkdir(parents=True, exist_ok=True)
         (root / "META-INF/services/org.junit.jupiter.api.extension.Extension").write_text("vltava.Worker\n")
         command = ["java", *JVM, "-cp", f"{root}:{path}", "vltava.Worker", *classes_of(path)]

@@ -5,6 +5,7 @@
   <version>1</version>
   <description>Apache Kafka's integration tests, and the test dependencies that their POMs omit</description>
   <properties>
+    <!-- The integration tests of later releases are not published. -->
     <kafka.version>4.3.1</kafka.version>
   </properties>
   <dependencies>
@@ -70,8 +71,9 @@
     </dependency>
     <dependency>
       <groupId>org.mockito</groupId><artifactId>mockito-core</artifactId>
-      <version>5.20.0</version>
+      <version>5.25.0</version>
     </dependency>
+    <!-- The version is that of Kafka's Log4j. -->
     <dependency>
       <groupId>org.apache.logging.log4j</groupId><artifactId>log4j-slf4j-impl</artifactId>
       <version>2.25.4</version>

@@ -1,6 +1,7 @@
 //! What system tests need from the machine, and the Debian packages that provide it.
 //!
-//! `.ci/run` installs the same packages.
+//! `.ci/run` installs the same packages. It does not install the toolchains of other languages, because
+//! Debian's are too old.
 
 use std::fmt;
 use std::process::Command;
@@ -61,18 +62,20 @@ impl Need {
     pub(super) fn check(self) -> Result<(), Missing> {
         match self {
             Self::Python => {
-                let mut python = Command::new("python3");
+                let name = toolchain::python_name();
+                let mut python = Command::new(&name);
                 python.args(["-c", "import ensurepip"]);
                 let imported = process::succeed(&mut python, b"", Duration::from_mins(1));
-                imported.map(drop).map_err(|_| Missing::Package("python3-venv"))
+                let missing = Missing::Other(format!("needs {name} with the module venv"));
+                imported.map(drop).map_err(|_| missing)
             }
             Self::Browser => {
                 toolchain::chromium().ok_or(Missing::Package("chromium-headless-shell"))?;
                 Self::Python.check()
             }
-            Self::Maven(_) => programs(&[("javac", "default-jdk-headless"), ("mvn", "maven")]),
-            Self::Go | Self::GoWorker => programs(&[("go", "golang")]),
-            Self::Node => programs(&[("node", "nodejs"), ("npm", "npm")]),
+            Self::Maven(_) => language("Java 25 and Maven 3.10", &["javac", "mvn"]),
+            Self::Go | Self::GoWorker => language("Go 1.27", &["go"]),
+            Self::Node => language("Node.js 26", &["node", "npm"]),
             Self::Minio => s3::minio().map(drop).ok_or_else(|| {
                 Missing::Other("needs minio, which `.ci/run` installs with micromamba".to_owned())
             }),
@@ -124,6 +127,12 @@ impl Need {
 fn programs(programs: &[(&str, &'static str)]) -> Result<(), Missing> {
     let missing = programs.iter().find(|(program, _)| process::find(program).is_none());
     missing.map_or(Ok(()), |(_, package)| Err(Missing::Package(package)))
+}
+
+/// Only looks for the programs. If they are too old, the installation of the clients reports it.
+fn language(name: &str, programs: &[&str]) -> Result<(), Missing> {
+    let is_installed = programs.iter().all(|program| process::find(program).is_some());
+    if is_installed { Ok(()) } else { Err(Missing::Other(format!("needs {name}"))) }
 }
 
 fn permitted(what: &str, tried: Tested) -> Result<(), Missing> {

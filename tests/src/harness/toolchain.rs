@@ -16,6 +16,11 @@ use super::{Failed, Tested, paths, process};
 /// How long an installation may take, including downloads.
 const INSTALL_DEADLINE: Duration = Duration::from_mins(10);
 
+/// The name of the interpreter for which all Python clients have builds, such as `python3.14`.
+pub(super) fn python_name() -> String {
+    format!("python{}", include_str!("../../../.python-version").trim())
+}
+
 /// A Python virtual environment with the clients of `tests/clients/python/requirements.txt`. Returns its
 /// interpreter.
 pub fn python() -> Tested<PathBuf> {
@@ -37,8 +42,9 @@ fn python_with(clients: &str) -> Tested<PathBuf> {
     let requirements = paths::tests_crate().join("clients").join(clients).join("requirements.txt");
     let root = paths::target()?.join("test-tools").join(clients);
     let interpreter = root.join("bin/python");
-    once(&root, std::slice::from_ref(&requirements), || {
-        let mut venv = Command::new("python3");
+    let sources = [requirements.clone(), paths::tests_crate().join("../.python-version")];
+    once(&root, &sources, || {
+        let mut venv = Command::new(python_name());
         process::succeed(venv.args(["-m", "venv"]).arg(&root), b"", INSTALL_DEADLINE)?;
         let mut pip = Command::new(&interpreter);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
@@ -70,6 +76,9 @@ impl Java {
         // Small and quick to start, because these programs run for seconds, several at a time.
         command.args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmn64m"]);
         command.args(["-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]);
+        // Codecs and RocksDB use both features, and the warnings would mix with the output of a tool.
+        command.arg("--enable-native-access=ALL-UNNAMED");
+        command.arg("--sun-misc-unsafe-memory-access=allow");
         command.args(["-cp", &self.class_path]);
         command.arg(format!("-Dlog4j2.configurationFile={}", self.logging.display()));
         command.arg(main);
@@ -174,6 +183,7 @@ pub fn node() -> Tested<PathBuf> {
         }
         let mut npm = Command::new("npm");
         npm.args(["install", "--silent", "--no-audit", "--no-fund", "--no-package-lock"]);
+        npm.arg("--engine-strict");
         // Packages that need to compile or download something are not supported.
         process::succeed(npm.arg("--ignore-scripts").current_dir(&root), b"", INSTALL_DEADLINE)?;
         Ok(())

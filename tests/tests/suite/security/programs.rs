@@ -179,7 +179,8 @@ pub(crate) fn old_java_client_logs_in(broker: &Broker) -> Tested {
     let permissions = ["read --group old", "write --topic old", "read --topic old"];
     let permissions = permissions.map(|permission| (format!("{permission}*"), String::new()));
     let settings = user_with(broker, scratch.path(), permissions.iter())?;
-    let scram = std::fs::read_to_string(&settings)?;
+    let handler = "sasl.client.callback.handler.class=Credentials";
+    let scram = format!("{}\n{handler}\n", std::fs::read_to_string(&settings)?);
     let run = |java: &Java, tool: &str, arguments: &str, input: &str| -> Tested<String> {
         let mut command = java.command(&format!("kafka.tools.{tool}"));
         command.args(["--bootstrap-server", broker.listener("SASL_SSL")?, "--topic", &topic]);

@@ -17,12 +17,7 @@ use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{Need, Suite, Tested, eventually, paths, toolchain};
 
 const LANGUAGES: [&str; 4] = ["java", "python", "js", "go"];
-const NEEDS: [Need; 4] = [
-    Need::Maven("json"),
-    Need::Program("python3", "python3"),
-    Need::Program("node", "nodejs"),
-    Need::GoWorker,
-];
+const NEEDS: [Need; 4] = [Need::Maven("json"), Need::Python, Need::Node, Need::GoWorker];
 
 pub(super) fn add(suite: &mut Suite) {
     suite
@@ -30,10 +25,7 @@ pub(super) fn add(suite: &mut Suite) {
         .needs(&NEEDS)
         .extended()
         .takes(20, 100);
-    suite
-        .add(schema::schema_accepts_real_calls_and_responses)
-        .needs(&[&NEEDS[..], &[Need::Python]].concat())
-        .takes(5, 100);
+    suite.add(schema::schema_accepts_real_calls_and_responses).needs(&NEEDS).takes(5, 100);
     suite.add(schema::schema_and_runtime_accept_the_same_responses).needs(&[Need::Python]);
 }
 
@@ -58,15 +50,17 @@ impl Example {
     fn spawn(language: &'static str, key_file: Option<&Path>) -> Tested<Self> {
         let port = stable_port()?;
         let scratch = paths::fresh("worker")?;
-        let script = |program: &str, arguments: &[&str]| {
-            let mut command = Command::new(program);
+        let script = |mut command: Command, arguments: &[&str]| {
             command.args(arguments);
             command
         };
         let mut command = match language {
             "java" => toolchain::maven("json")?.command("Spent.java"),
-            "python" => script("python3", &["-B", key_file.map_or("spent.py", |_| "signed.py")]),
-            "js" => script("node", &["spent.js"]),
+            "python" => {
+                let program = key_file.map_or("spent.py", |_| "signed.py");
+                script(Command::new(toolchain::python()?), &["-B", program])
+            }
+            "js" => script(Command::new("node"), &["spent.js"]),
             _ => Command::new(toolchain::go_worker()?),
         };
         command.arg(port.to_string()).args(key_file.filter(|_| language == "python"));
