@@ -23,7 +23,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ids::{Offset, TopicId, TopicName};
 use vltava_sql::SqlError;
 
-pub use self::catch_up::{Reports, catch_up_statement, start};
+pub use self::catch_up::{Reports, start};
 use self::commits::{OwnCommits, Unconfirmed};
 use self::graph::Graph;
 use self::report::Report;

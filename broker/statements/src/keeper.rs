@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use vltava_access::Node;
-use vltava_access::freshness::catch_up_statement;
 use vltava_base::supervisor::Watchdog;
 use vltava_base::tasks::Task;
 use vltava_metadata::decide::statements::{
@@ -137,7 +136,7 @@ async fn switch_if_caught_up(
 ) -> Result<(), String> {
     // If it does not run, its own status says why.
     let Some(pipeline) = node.pipelines.get(&fence.name) else { return Ok(()) };
-    if !has_caught_up(node, fence, pipeline).await {
+    if !has_caught_up(node, fence, pipeline).await? {
         return Ok(());
     }
     let image = node.metadata.image();
@@ -159,16 +158,30 @@ async fn switch_if_caught_up(
     begun.map(drop).map_err(|error| format!("cannot begin the switch: {error}"))
 }
 
-/// Waits until a rebuild has processed what its inputs have now, and then what has arrived meanwhile.
-async fn has_caught_up(node: &Arc<Node>, fence: &Fence, pipeline: Pipeline) -> bool {
+/// Waits until a rebuild has processed what its inputs have now, and then what has arrived meanwhile. It is
+/// an error if a materialized view would get failing rows, because nobody could read it after the switch.
+async fn has_caught_up(
+    node: &Arc<Node>,
+    fence: &Fence,
+    pipeline: Pipeline,
+) -> Result<bool, String> {
     if node.metadata.image().version < ClusterVersion::V7 {
-        return poll_tasks(pipeline).await;
+        return Ok(poll_tasks(pipeline).await);
     }
     let is_whole = pipeline.is_whole();
     drop(pipeline);
-    let catch_up =
-        || async { timeout(CATCH_UP_MAX, catch_up_statement(node, fence)).await == Ok(true) };
-    is_whole && catch_up().await && catch_up().await
+    let access = system(node);
+    let catch_up = || async {
+        let result = timeout(CATCH_UP_MAX, access.catch_up_rebuild(fence)).await;
+        // The error is worded for the node, which may see more than a user.
+        result.unwrap_or(Ok(false)).map_err(|_| {
+            let name = &fence.name;
+            format!(
+                "it has caught up, but has failing rows: correct them, or run `DROP PIPELINE \"{name}\"`"
+            )
+        })
+    };
+    Ok(is_whole && catch_up().await? && catch_up().await?)
 }
 
 /// The same while the cluster may have nodes of release 1.1, whose tasks do not hold a request.

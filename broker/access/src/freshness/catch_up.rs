@@ -13,13 +13,15 @@ use vltava_metadata::statements::Fence;
 use vltava_node::peers::messages::PartitionId;
 use vltava_node::peers::request::THIS_NODE;
 use vltava_protocol::ids::{NodeId, Offset, TopicName};
+use vltava_sql::SqlError;
 use vltava_streams::{OnError, PipelineReport, TaskGroup};
 
 use super::graph::{Cause, Graph, Halt};
+use super::report::Report;
 use super::requests::{self, ReachOffsets, TASK_HOLD_MAX, TaskTarget};
 use super::round::{Failing, Group, Lag, Layout, Outcome, Round, Step, Task};
 use super::{Entry, Running};
-use crate::Node;
+use crate::{Access, Node};
 
 /// The first time for which tasks hold a request. Their response says why a read is still waiting.
 /// It doubles, because a task that is asked again also waits for its newer outputs.
@@ -49,17 +51,28 @@ pub fn start(node: &Arc<Node>, reports: Reports) {
     });
 }
 
-/// Waits until the tasks of one statement have processed what their inputs have now, including the open
-/// transactions. Returns false if it has halted or changed. It needs cluster version 7. Cancel-safe.
-pub async fn catch_up_statement(node: &Arc<Node>, fence: &Fence) -> bool {
-    let image = node.metadata.image();
-    let Some(statement) = fence.statement(&image.statements) else { return false };
-    let graph = Graph::of_statement(&image, &fence.name, statement);
-    if graph.halt.is_some() {
-        return false;
+impl Access {
+    /// Waits until the tasks of a rebuild have processed what their inputs have now, including the open
+    /// transactions. Returns false if it has halted or changed. It needs cluster version 7. Cancel-safe.
+    ///
+    /// Errors: it would replace a materialized view, and has failing rows that it does not skip.
+    pub async fn catch_up_rebuild(&self, fence: &Fence) -> Result<bool, SqlError> {
+        let image = self.node.metadata.image();
+        let Some(statement) = fence.statement(&image.statements) else { return Ok(false) };
+        let mut graph = Graph::of_statement(&image, &fence.name, statement);
+        graph.is_view = statement.uses.is_view;
+        if graph.halt.is_some() {
+            return Ok(false);
+        }
+        requests::await_transactions(&self.node, &graph).await;
+        let (waits, lag, ended) = Default::default();
+        let entry = Entry { topic: TopicName::new(&fence.name), graph, waits, lag, ended };
+        let outcome = wait(&self.node, &entry).await;
+        if outcome.is_err() {
+            return Ok(false);
+        }
+        Report { access: self, entry: &entry }.verdict(&outcome, false).map(|_| true)
     }
-    requests::await_transactions(node, &graph).await;
-    pass(node, &graph, &Mutex::default()).await.0.is_ok()
 }
 
 /// Runs a wait until it has an outcome, its graph has changed, or its readers have left.

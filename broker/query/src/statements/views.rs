@@ -1,5 +1,6 @@
 //! The statements for views, and `DROP TABLE`.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -12,6 +13,7 @@ use vltava_sql::ast::{
 use vltava_sql::response::{Line, Summary};
 use vltava_sql::{SqlError, SqlState, View, without_schema};
 use vltava_statements::Dropped;
+use vltava_streams::PipelineReport;
 
 use super::{Runner, confirmation, row};
 use crate::session::Stop;
@@ -59,7 +61,13 @@ impl Runner<'_> {
             self.await_switch(fence)?;
         }
         if waits {
-            self.flush_topic(name)?;
+            match self.flush_topic(name) {
+                // The switch cannot be undone. The cause is a pause, or a statement before the view.
+                Err(Stop::Failed(error)) if replaces => {
+                    self.session.send(&Line::Warning(error.message))?;
+                }
+                flushed => flushed?,
+            }
         }
         let done = match (replaces, waits) {
             (true, true) => "replaced",
@@ -72,31 +80,43 @@ impl Runner<'_> {
         self.session.flush()
     }
 
-    fn await_switch(&mut self, rebuild: &Fence) -> Result<(), Stop> {
+    /// Waits until a rebuild has replaced its view. Fails if it will not do that by itself.
+    fn await_switch(&self, rebuild: &Fence) -> Result<(), Stop> {
+        let failed = |state, reason: &str, help: &str| {
+            Err(Stop::failed_with(
+                state,
+                format!("the replacement cannot be filled: {reason}"),
+                help,
+            ))
+        };
+        let mut switch = pin!(async {
+            tokio::select! {
+                biased;
+                has_switched = self.session.sql().await_switch(rebuild) => Ok(has_switched),
+                Err(error) = self.session.access().catch_up_rebuild(rebuild) => Err(error),
+            }
+        });
         let reason = loop {
-            let switch = async {
-                timeout(REBUILD_CHECK_INTERVAL, self.session.sql().await_switch(rebuild)).await
-            };
-            match self.session.wait(switch)? {
-                Ok(true) => return Ok(()),
-                Ok(false) => break "it was dropped".to_owned(),
+            match self.session.wait(async { timeout(REBUILD_CHECK_INTERVAL, &mut switch).await })? {
+                Ok(Ok(true)) => return Ok(()),
+                Ok(Ok(false)) => break "it was dropped".to_owned(),
+                Ok(Err(error)) => {
+                    let help = "correct the query or the rows, or give the view the option on_error = 'skip'";
+                    return failed(error.state, &error.message, help);
+                }
                 Err(_) => {}
             }
             let (reports, _) = self.session.reports(Some(rebuild.name.clone()))?;
-            let stopped = reports.into_iter().find_map(|report| {
-                let mut tasks = report.status.tasks.into_iter();
-                report.status.reason.or_else(|| tasks.find_map(|task| task.stopped))
+            let halted = reports.into_iter().find_map(|PipelineReport { status, .. }| {
+                let paused = (status.state == "paused").then(|| "it is paused".to_owned());
+                let stopped = status.tasks.into_iter().find_map(|task| task.stopped);
+                status.reason.or(stopped).or(paused)
             });
-            if let Some(reason) = stopped {
+            if let Some(reason) = halted {
                 break reason;
             }
         };
-        let message = format!("the replacement cannot be filled: {reason}");
-        Err(Stop::failed_with(
-            SqlState::ObjectNotInPrerequisiteState,
-            message,
-            "remove the cause, and try again",
-        ))
+        failed(SqlState::ObjectNotInPrerequisiteState, &reason, "remove the cause, and try again")
     }
 
     /// Undoes a `CREATE [OR REPLACE] MATERIALIZED VIEW` that has failed or was canceled. Returns why the

@@ -35,6 +35,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, only_a_materialized_view_changes_its_topic).takes(2, 30);
     suite.add_with(broker, failed_or_canceled_create_leaves_nothing).takes(2, 30);
     suite.add_with(broker, replacement_keeps_what_dependents_need).takes(2, 30);
+    suite.add_with(broker, replacement_that_cannot_be_filled_keeps_the_old_view).takes(4, 30);
     suite.add_with(broker, drop_table_deletes_only_its_own_topic).takes(2, 30);
     suite.add_with(broker, plain_view_has_the_permissions_of_its_reader).takes(2, 30);
     suite.add(kill_during_create_or_cascade_leaves_no_topic).takes(4, 60);
@@ -299,6 +300,47 @@ fn replacement_keeps_what_dependents_need(broker: &Broker) -> Tested {
         ["1 6 new", "6"]
     );
     run(&mut client, "DROP TABLE rep_t CASCADE").map(drop)
+}
+
+fn replacement_that_cannot_be_filled_keeps_the_old_view(broker: &Broker) -> Tested {
+    let ((user, mut client), old) = (log_in(broker)?, "SELECT id, n FROM kept_t");
+    let replace = |query: &str| format!("CREATE OR REPLACE MATERIALIZED VIEW kept_m {query}");
+    run(&mut client, "CREATE TABLE kept_t (id integer PRIMARY KEY, n integer)")?;
+    run(&mut client, "INSERT INTO kept_t VALUES (1, 0), (2, 5)")?;
+    run(&mut client, &replace(&format!("AS {old}")))?;
+    let divided = "AS SELECT id, 10 / n AS n FROM kept_t";
+    let failed = error(&mut client, &replace(divided));
+    assert!(failed.starts_with("22") && !failed.contains("undone"), "{failed}");
+
+    // An open transaction keeps the rebuild from catching up, until it is paused.
+    let open = hold_row(broker, "kept_t", 0)?;
+    let (mut other, text) = (connect(broker, &user)?, replace("AS SELECT id FROM kept_t"));
+    let replacing = std::thread::spawn(move || error(&mut other, &text));
+    let mut rebuild = String::new();
+    eventually("the rebuild runs", || {
+        let all = run(&mut client, "SHOW PIPELINES")?;
+        let mut names = all.iter().filter_map(|it| it.split(' ').next());
+        let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
+        let is_new = |it: &&str| {
+            let text = replace("AS SELECT id FROM kept_t");
+            it.starts_with("kept_m--rebuild") && sql.runs(it, &text).unwrap_or(false)
+        };
+        names.find(is_new).unwrap_or_default().clone_into(&mut rebuild);
+        Ok(!rebuild.is_empty())
+    })?;
+    run(&mut client, &format!("PAUSE PIPELINE \"{rebuild}\""))?;
+    let paused = replacing.join().map_err(|_| "the client has panicked")?;
+    assert_eq!(paused, "55000 the replacement cannot be filled: it is paused");
+    open.abort_transaction(Duration::from_mins(1))?;
+    assert_eq!(run(&mut client, "SELECT * FROM kept_m ORDER BY id")?, ["1 0", "2 5"]);
+
+    run(&mut client, &replace(&format!("WITH (on_error = 'skip') {divided}")))?;
+    assert_eq!(run(&mut client, "SELECT * FROM kept_m")?, ["2 2"]);
+    // Without dependents, the key can change, and the index follows.
+    run(&mut client, &replace("AS SELECT n, count(*) FROM kept_t GROUP BY n"))?;
+    assert_eq!(run(&mut client, "SELECT * FROM kept_m WHERE n = 5")?, ["5 1"]);
+    assert_eq!(run(&mut client, "SELECT * FROM kept_m ORDER BY n")?, ["0 1", "5 1"]);
+    run(&mut client, "DROP TABLE kept_t CASCADE").map(drop)
 }
 
 fn drop_table_deletes_only_its_own_topic(broker: &Broker) -> Tested {
