@@ -74,6 +74,10 @@ pub struct ViewResult {
     pub columns: Vec<Column>,
     /// The columns of its primary key, if it has one.
     pub key: Vec<String>,
+    /// Whether it has at most one row. A join with it then keeps the key of the other side.
+    pub has_one_row: bool,
+    /// Whether it has a `*` whose fields are not among its columns.
+    pub has_other_columns: bool,
 }
 
 /// The views that one `DROP` removes.
@@ -154,7 +158,10 @@ impl ViewCopy {
 impl ViewResult {
     /// Whether it has the key and the columns of `old`, and perhaps more columns after them.
     pub fn extends(&self, old: &Self) -> bool {
-        self.key == old.key && self.columns.starts_with(&old.columns)
+        self.key == old.key
+            && self.columns.starts_with(&old.columns)
+            && (self.has_one_row || !old.has_one_row)
+            && (self.has_other_columns || !old.has_other_columns)
     }
 
     /// The settings of its topic that only the view can change.

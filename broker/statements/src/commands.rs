@@ -18,13 +18,14 @@ use vltava_access::statements::MissingPermission;
 use vltava_access::{Access, Action, Change};
 use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::decide::statements::{
-    Mode, NewStatement, StatementRejection, begin_drop, check_name, define_limited,
+    Mode, NewStatement, StatementRejection, begin_drop, define_limited,
 };
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Fence, Statement, Uses, base_name};
 use vltava_metadata::{ClusterVersion, MetadataImage};
+use vltava_node::controller::Controller;
 use vltava_node::peers::messages::StatementRequest;
 use vltava_sql::ast::{CreatePipeline, Name, Target};
 use vltava_sql::{FIRST_DIALECT, Plan, Span, SqlError};
@@ -39,7 +40,7 @@ use super::preview::{Effect, Preview};
 use super::rejections::{StatementError, finish, rejected};
 use super::requests::{ask, ask_coordinator};
 use super::results::{declare_stored, declared};
-use super::views::{check_not_view, view_result};
+use super::views::{check_not_view, check_statement_name, view_result};
 use super::{WAIT, system};
 use crate::stream_port::statement::output_topic;
 
@@ -95,7 +96,7 @@ impl SqlAccess<'_> {
     ) -> Result<Created, StatementError> {
         let name = &create.name;
         let node = self.node();
-        check_name(&name.text).map_err(|rejection| rejected(rejection.into(), name.span))?;
+        check_statement_name(create)?;
         self.require(Operation::AlterConfigs, name)?;
         let owner = self.owner_setting();
         self.await_dropped(&name.text).await;
@@ -173,8 +174,9 @@ impl SqlAccess<'_> {
             Some(continued) => continued.uses.starts.clone(),
             None => self.input_starts(&plan).await,
         };
-        let stored = change.commit(async |it| it.define(self.limited(), &new, &outputs).await);
-        let fence = stored.await.map_err(rejection)?;
+        let define =
+            async |it: Controller| it.define(self.limited(), (&new, &image), &outputs).await;
+        let fence = change.commit(define).await.map_err(rejection)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
         let notes = notes
             .into_iter()

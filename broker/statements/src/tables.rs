@@ -5,13 +5,15 @@
 //! then reject that name.
 
 use vltava_access::statements::MissingPermission;
-use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::decide::views::ViewRejection;
 use vltava_metadata::decide::{ControlError, NewTopic};
+use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
 use vltava_metadata::security::acl::ResourceType;
+use vltava_metadata::views::Dependent;
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_sql::ast::CreateTable;
 use vltava_sql::{Declaration, SECOND_DIALECT, Span, SqlError, SqlState};
 
@@ -75,6 +77,7 @@ impl SqlAccess<'_> {
             let error = SqlError::new(span, message, "write CREATE OR REPLACE TABLE");
             return Err(StatementError::Invalid(error.with_state(SqlState::DuplicateTable)));
         }
+        self.check_views_of(&image, &existing, &table, span)?;
         self.change_declaration(topic, ConfigOperation::Set(table.to_string()), span).await?;
         let mut notes = Vec::new();
         if existing.config.get("cleanup.policy").is_none_or(|it| it != "compact")
@@ -88,7 +91,7 @@ impl SqlAccess<'_> {
         let is_reader = |name: &String| {
             self.metadata()
                 .visible_statement(name)
-                .is_some_and(|it| it.uses.reads.contains_key(topic))
+                .is_some_and(|it| !it.uses.is_view && it.uses.reads.contains_key(topic))
         };
         if image.statements.keys().any(is_reader) {
             notes.push(
@@ -96,6 +99,28 @@ impl SqlAccess<'_> {
             );
         }
         Ok(Some(notes))
+    }
+
+    /// Rejects a declaration that changes the result of a view. A materialized one keeps its copy of the old
+    /// declaration, so it would no longer equal its query.
+    fn check_views_of(
+        self,
+        image: &MetadataImage,
+        topic: &TopicImage,
+        table: &Declaration,
+        span: Span,
+    ) -> Result<(), StatementError> {
+        let old = topic.config.get(TABLE).and_then(|text| Declaration::parse(text).ok());
+        let is_view = |it: &Dependent| !matches!(it, Dependent::Pipeline(_));
+        let by = image.dependents(topic.id).into_iter().find(is_view);
+        let Some(by) = by.filter(|_| old.is_none_or(|old| !table.extends(&old))) else {
+            return Ok(());
+        };
+        // Only a caller who may declare the topic learns what depends on it.
+        self.require_on(Operation::AlterConfigs, &topic.name, span)?;
+        let needed = ViewRejection::Needed { relation: topic.name.to_string(), by };
+        let help = |_: &Dependent| "drop that view first; until then, columns can only be added at the end";
+        Err(self.rejected_for_dependent(needed.into(), span, help))
     }
 
     async fn create_topic_of(self, table: &Declaration, span: Span) -> Result<(), StatementError> {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 use vltava_access::{Access, Action, Change};
 use vltava_metadata::MetadataImage;
+use vltava_metadata::decide::statements::check_name;
 use vltava_metadata::decide::views::{self, ViewRejection};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Fence, Phase, Statement, Uses, base_name};
@@ -233,6 +234,18 @@ impl SqlAccess<'_> {
     }
 }
 
+/// Checks the name of a pipeline or of a materialized view.
+pub(super) fn check_statement_name(create: &CreatePipeline) -> Result<(), StatementError> {
+    let Name { text, span } = &create.name;
+    check_name(text).map_err(|rejection| match rejected(rejection.into(), *span) {
+        StatementError::Invalid(error) if create.view.is_some() => {
+            let message = "this is not a valid name of a materialized view";
+            invalid(SqlState::InvalidName, *span, message, error.help)
+        }
+        error => error,
+    })
+}
+
 /// Rejects a `command` for pipelines that names a materialized view.
 pub(super) fn check_not_view(
     image: &MetadataImage,
@@ -275,8 +288,13 @@ pub(super) fn view_result(
         );
         return Err(invalid(SqlState::FeatureNotSupported, *span, message, "write a pipeline"));
     };
-    let columns = table.columns().map(|(name, ty)| (name.to_owned(), ty)).collect();
-    Ok(Some(ViewResult { declaration: table.to_string(), columns, key: table.primary_key.clone() }))
+    Ok(Some(ViewResult {
+        declaration: table.to_string(),
+        columns: table.columns().map(|(name, ty)| (name.to_owned(), ty)).collect(),
+        key: table.primary_key.clone(),
+        has_one_row: table.has_one_row(),
+        has_other_columns: !table.has_all_columns(),
+    }))
 }
 
 /// The copies that a statement stores of the plain views that it reads.

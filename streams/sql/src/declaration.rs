@@ -197,8 +197,20 @@ impl Declaration {
     }
 
     /// Whether the table has only its declared columns. With an envelope, it has all those of its rows.
-    pub(crate) fn has_all_columns(&self) -> bool {
+    pub fn has_all_columns(&self) -> bool {
         !self.columns.is_empty() && !self.has_envelope() && !self.options.contains(&OTHER_COLUMNS)
+    }
+
+    /// Whether every query of `old` has the same result with this declaration, apart from a `*`.
+    pub fn extends(&self, old: &Self) -> bool {
+        let (columns, before): (Vec<_>, Vec<_>) =
+            (self.columns().collect(), old.columns().collect());
+        // Otherwise, a new column gives a type to a field that queries can read already.
+        let keeps_columns =
+            if old.has_all_columns() { columns.starts_with(&before) } else { columns == before };
+        keeps_columns
+            && self.primary_key == old.primary_key
+            && self.options.symmetric_difference(&old.options).all(|it| *it == DERIVED)
     }
 
     /// `None` if the records are read like those of any topic.

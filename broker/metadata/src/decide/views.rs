@@ -12,6 +12,7 @@ use super::statements::{Mode, NewStatement, TEXTS_BYTES_MAX, define_limited};
 use super::{ControlError, Decision, NewTopic, create_topics, fresh};
 use crate::config::BrokerConfig;
 use crate::config::layers::Overrides;
+use crate::config::topic::TABLE;
 use crate::image::{MetadataImage, TopicKind};
 use crate::limits::Limit;
 use crate::records::MetadataRecord;
@@ -210,7 +211,7 @@ pub(super) fn check_statement(
         return Err(ViewRejection::Changed);
     }
     uses.reads.keys().try_for_each(|input| check_readable(image, input))?;
-    if let Some((_, view)) = image.views.all().find(|(_, view)| uses.writes.contains(&view.name)) {
+    if let Some((_, view)) = image.views.all().find(|(_, view)| uses.writes_to(&view.name)) {
         return Err(ViewRejection::ViewName(view.name.clone()));
     }
     let others = image.statements.iter().filter(|(name, _)| base_name(name) != new.name);
@@ -237,6 +238,21 @@ pub(super) fn check_statement(
         (_, None) if !uses.is_view => Ok(()),
         _ => Err(ViewRejection::Taken(new.name.clone())),
     }
+}
+
+/// Rejects a statement of dialect 3 if one of its inputs was replaced or declared anew since the image
+/// `bound`. Its plan has the types and the keys of that time.
+pub fn check_inputs(
+    image: &MetadataImage,
+    bound: &MetadataImage,
+    new: &NewStatement,
+) -> Result<(), ViewRejection> {
+    let mut inputs = new.uses.reads.keys().filter_map(|input| bound.topic(input));
+    let is_unchanged = inputs.all(|then| {
+        let now = image.topic_by_id(then.id);
+        now.is_some_and(|now| now.config.get(TABLE) == then.config.get(TABLE))
+    });
+    if is_unchanged || new.dialect < 3 { Ok(()) } else { Err(ViewRejection::Changed) }
 }
 
 /// Rejects a new reader of a materialized view whose columns or key are about to change.
@@ -287,9 +303,11 @@ pub(super) fn check_topic(
     let Some(result) = image.materialized_view(name).and_then(|it| it.uses.result.as_ref()) else {
         return Ok(());
     };
-    // A topic that validates schemas would reject the rows of the view.
-    let validations = ["confluent.key.schema.validation", "confluent.value.schema.validation"];
-    let mut fixed = result.settings().map(|(key, _)| key).into_iter().chain(validations);
+    // A topic that validates schemas would reject the rows of the view. One that is restored empty would
+    // lack rows that the state of the view has.
+    let others =
+        ["confluent.key.schema.validation", "confluent.value.schema.validation", "backup.enable"];
+    let mut fixed = result.settings().map(|(key, _)| key).into_iter().chain(others);
     if fixed.all(|key| config.get(key) == topic.config.get(key)) {
         return Ok(());
     }

@@ -32,14 +32,18 @@ impl Controller {
             .await
     }
 
-    /// Stores a statement. A new materialized view is created together with its `topics`.
+    /// Stores a statement that was planned with the image `bound`. A new materialized view is created
+    /// together with its `topics`.
     pub async fn define(
         &self,
         by: Option<Limited<'_>>,
-        new: &NewStatement,
+        (new, bound): (&NewStatement, &MetadataImage),
         topics: &[NewTopic],
     ) -> Result<Fence, ControlError> {
         self.create_together(by, topics, &|image| {
+            if let Err(rejection) = views::check_inputs(image, bound, new) {
+                return vec![Err(rejection.into())];
+            }
             views::define_with_topics(image, by, (new, topics), &self.config, &mut random_id)
         })
         .await

@@ -205,8 +205,10 @@ fn only_a_materialized_view_changes_its_topic(broker: &Broker) -> Tested {
         kafka.call(3, &more.with_timeout_ms(requests::TIMEOUT_MS))?.results[0].error_code,
         kafka.call(7, &requests::create_topic_request("own_v", 1, &[]))?.topics[0].error_code,
         set_config(&mut kafka, (TOPIC, "own_m"), "cleanup.policy", "delete")?,
+        set_config(&mut kafka, (TOPIC, "own_m"), "cleanup.policy", "compact,delete")?,
+        set_config(&mut kafka, (TOPIC, "own_m"), "backup.enable", "false")?,
     ];
-    assert_eq!(codes, [ErrorCode::PolicyViolation.code(); 4]);
+    assert_eq!(codes, [ErrorCode::PolicyViolation.code(); 6]);
     for text in [
         "INSERT INTO own_m VALUES (1, 1)",
         "DELETE FROM own_m WHERE n = 5",
@@ -241,6 +243,7 @@ fn failed_or_canceled_create_leaves_nothing(broker: &Broker) -> Tested {
     let create = |query| format!("CREATE MATERIALIZED VIEW undone AS {query}");
     for (text, expected) in [
         (create("SELECT missing FROM source"), "42703"),
+        ("CREATE MATERIALIZED VIEW \"undone!\" AS SELECT id FROM source".to_owned(), "42602"),
         (create("SELECT id, 1 / id AS q FROM source"), "22000"),
     ] {
         check_errors(&mut client, &[(&text, expected)]);
@@ -299,6 +302,31 @@ fn replacement_keeps_what_dependents_need(broker: &Broker) -> Tested {
         run(&mut client, "SELECT * FROM rep_m; FLUSH rep_sum; SELECT * FROM rep_sum")?,
         ["1 6 new", "6"]
     );
+
+    // A join relies on a single row, and a reader of `*` on any field.
+    RawClient::connect(broker.bootstrap())?
+        .call(7, &requests::create_topic_request("rep_s", 1, &[]))?;
+    run(
+        &mut client,
+        "CREATE MATERIALIZED VIEW rep_all AS SELECT * FROM rep_s;
+         CREATE VIEW rep_reader AS SELECT a, b, sum FROM rep_all, rep_sum",
+    )?;
+    let declare =
+        |columns| format!("CREATE OR REPLACE TABLE rep_t (id integer PRIMARY KEY, {columns})");
+    check_errors(
+        &mut client,
+        &[
+            (
+                "CREATE OR REPLACE MATERIALIZED VIEW rep_sum AS SELECT sum(n) FROM rep_m GROUP BY id",
+                "42P16",
+            ),
+            ("CREATE OR REPLACE MATERIALIZED VIEW rep_all AS SELECT a FROM rep_s", "42P16"),
+            (&declare("n text"), "2BP01 the view rep_v depends on rep_t"),
+            ("CREATE TABLE rep_s (a integer PRIMARY KEY)", "2BP01 the materialized view rep_all"),
+        ],
+    );
+    run(&mut client, &declare("n integer, more text"))?;
+    run(&mut client, "DROP MATERIALIZED VIEW rep_all CASCADE")?;
     run(&mut client, "DROP TABLE rep_t CASCADE").map(drop)
 }
 

@@ -8,7 +8,6 @@ use rand_chacha::ChaCha8Rng;
 
 use super::*;
 use crate::ClusterVersion;
-use crate::config::topic::TABLE;
 use crate::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget, alter_all};
 use crate::decide::statements::{begin_drop, finish_drop};
 use crate::decide::{MorePartitions, TopicRef, check, create_partitions, delete_topics};
@@ -320,6 +319,7 @@ fn clients_cannot_change_the_topic_of_a_view_or_take_its_name() {
         cluster.commit(|image, _, _| vec![begin_drop(image, "m")]),
         cluster.commit(|image, _, _| vec![define_limited(image, None, &routed)]),
         cluster.configure("m", "cleanup.policy", set("delete")),
+        cluster.configure("m", "backup.enable", set("false")),
         cluster.configure("m", TABLE, set(&declaration("m"))),
         cluster.configure("t", TABLE, set(&declaration("v"))),
         cluster.configure("t", TABLE, set(&declaration("m"))),
@@ -367,6 +367,18 @@ fn change_that_was_prepared_before_another_one_is_rejected() {
     ] {
         assert_eq!(result, Err(ViewRejection::Changed.into()));
     }
+}
+
+#[test]
+fn statement_is_rejected_if_an_input_was_declared_anew_after_binding() {
+    let mut cluster = Cluster::new();
+    cluster.create("t", Kind::Table, &BTreeSet::new()).unwrap();
+    let (bound, new) =
+        (cluster.image.clone(), cluster.statement("m", &["t".to_owned()].into(), true));
+    cluster.configure("t", "segment.ms", ConfigOperation::Set("1000".to_owned())).unwrap();
+    assert_eq!(check_inputs(&cluster.image, &bound, &new), Ok(()));
+    cluster.configure("t", TABLE, ConfigOperation::Delete).unwrap();
+    assert_eq!(check_inputs(&cluster.image, &bound, &new), Err(ViewRejection::Changed));
 }
 
 #[test]
