@@ -98,7 +98,8 @@ impl Access {
             }
         };
         let change = self.begin(|| Action::new(action, "pipeline", name).with(details));
-        let result = match authorize(&change, name, &command) {
+        let checked = authorize(&change, name, &command);
+        let result = match checked.and_then(|()| check_not_view(self, name, &command)) {
             Ok(()) => route(self, name, command).await,
             Err(error) => Err(error),
         };
@@ -173,6 +174,24 @@ fn authorize(access: &Access, name: &str, command: &Command) -> Result<(), Pipel
     access.check(operation, Resource::Group(name)).map_err(|_| {
         ErrorKind::Denied.because(missing_permission(operation, ResourceType::Group, name))
     })
+}
+
+/// Rejects the commands after which a materialized view would differ from its query.
+fn check_not_view(access: &Access, name: &str, command: &Command) -> Result<(), PipelineError> {
+    let is_view =
+        access.node.metadata.image().statements.get(name).is_some_and(|it| it.uses.is_view);
+    if is_view && matches!(command, Command::Reset { .. } | Command::Finish { .. }) {
+        return Err(ErrorKind::Conflict.because(not_for_view(name)));
+    }
+    Ok(())
+}
+
+/// Why the materialized view with this name cannot be reset or finished.
+pub fn not_for_view(name: &str) -> String {
+    format!(
+        "{name} is a materialized view, and would no longer equal its query: to compute it again, run its \
+         statement as `CREATE OR REPLACE MATERIALIZED VIEW`"
+    )
 }
 
 fn missing_permission(operation: Operation, kind: ResourceType, name: &str) -> String {

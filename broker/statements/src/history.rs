@@ -21,7 +21,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{InputStart, Statement};
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use vltava_sql::{Plan, ast};
 use vltava_streams::Start;
 
@@ -125,10 +125,16 @@ impl SqlAccess<'_> {
             };
             all.extend(lost.map(|lost| (input.clone(), lost)));
         }
-        if !all.is_empty() {
-            for input in inputs_within_retention(access, statement).await {
-                let is_expiry = |it: &Lost| !matches!(it, Lost::Skipped(_) | Lost::Recreated);
-                all.retain(|name, lost| *name != input || !is_expiry(lost));
+        let is_expiry = |it: &Lost| matches!(it, Lost::Expired(_) | Lost::MaybeRead(_));
+        if all.values().any(is_expiry) {
+            for (input, since) in inputs_within_retention(access.clone(), statement).await {
+                if let Some(topic) = image.topic(&input)
+                    && all.get(&input).is_some_and(is_expiry)
+                    && lacks_only_older(&access, topic, uses.starts.get(&input), since, deadline)
+                        .await
+                {
+                    all.remove(&input);
+                }
             }
         }
         let metadata = self.metadata();
@@ -217,6 +223,25 @@ fn lost_of(
     }
 }
 
+/// Whether each partition that has lost records since a statement began still has one from before `since`.
+/// The settings alone do not show that: a client can delete records, and retention may have been shorter.
+async fn lacks_only_older(
+    access: &Access,
+    topic: &TopicImage,
+    began: Option<&InputStart>,
+    since: Timestamp,
+    deadline: Instant,
+) -> bool {
+    // In this order, a deletion between the two requests can only overstate a loss.
+    let needed = first_offsets(access, topic, Start::Time(since), deadline).await;
+    let first = first_offsets(access, topic, Start::Beginning, deadline).await;
+    let unless_older = |(first, needed): (Option<Offset>, Option<Offset>)| {
+        if first? < needed? { Some(Offset::ZERO) } else { first }
+    };
+    let first: Vec<_> = first.into_iter().zip(needed).map(unless_older).collect();
+    lost_of(began, topic.id, Start::Beginning, &first).is_none()
+}
+
 /// The offset at which a reader from `start` would begin in each partition; `None` if that is unavailable.
 async fn first_offsets(
     access: &Access,
@@ -258,9 +283,12 @@ async fn first_offset(
 }
 
 /// The inputs of which a statement needs only records that retention keeps, because it has a condition such
-/// as `_time > now() - INTERVAL '1 hour'`. Its query has the same result, and knows which records it can
-/// skip.
-async fn inputs_within_retention(access: Access, statement: &Arc<Statement>) -> Vec<String> {
+/// as `_time > now() - INTERVAL '1 hour'`. Each has the oldest time that is needed. The statement's query has
+/// the same result, and knows which records it can skip.
+async fn inputs_within_retention(
+    access: Access,
+    statement: &Arc<Statement>,
+) -> Vec<(String, Timestamp)> {
     let Ok(catalog) = SqlCatalog::of_stored(access.clone(), statement).await else {
         return Vec::new();
     };
@@ -270,13 +298,13 @@ async fn inputs_within_retention(access: Access, statement: &Arc<Statement>) -> 
         let [ast::Statement::CreatePipeline(create)] = &parsed[..] else { return None };
         let now = access.clock().now();
         let plan = Plan::of_query(&create.query, false, now, &catalog).ok()?;
-        let is_kept = |input: &String| {
-            let config = access.topic(Operation::Read, input.as_str()).and_then(|it| it.config());
-            plan.since(input).zip(config.ok()).is_some_and(|(since, config)| {
-                config.retention_bytes < 0 && now.0 - since.0 < config.retention_ms
-            })
+        let kept = |input: &String| {
+            let since = plan.since(input)?;
+            let config = access.topic(Operation::Read, input.as_str()).ok()?.config().ok()?;
+            let is_kept = config.retention_bytes < 0 && now.0 - since.0 < config.retention_ms;
+            is_kept.then(|| (input.clone(), since))
         };
-        Some(plan.reads.iter().map(|input| input.topic.clone()).filter(is_kept).collect())
+        Some(plan.reads.iter().filter_map(|input| kept(&input.topic)).collect())
     };
     spawn_blocking(find).await.ok().flatten().unwrap_or_default()
 }

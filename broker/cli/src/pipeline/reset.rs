@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args};
 use serde::{Deserialize, Serialize};
+use vltava_access::pipeline_control::not_for_view;
 use vltava_base::clock::Clock;
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError, ClusterTopic, LATEST};
@@ -13,6 +14,7 @@ use vltava_metadata::image::TopicKind;
 use vltava_metadata::time;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicName};
+use vltava_sql::ast::Statement;
 use vltava_streams::{NodeStatus, OperatorKind, PARTIAL_HEADER, PipelineStatus};
 
 use super::{CHANGE_TIMEOUT, TIMEOUT, change_state, headline, read};
@@ -36,7 +38,7 @@ pub struct ResetArgs {
     drop_outputs: Option<Vec<String>>,
     /// Accept the loss of results that cannot be computed again: those of events that wait for a worker, and
     /// with --drop-outputs those whose input is skipped or no longer exists. Also accept that a SQL table
-    /// keeps the rows that the pipeline has yet to delete.
+    /// loses the totals of such input, or keeps the rows that the pipeline has yet to delete.
     #[arg(long)]
     force: bool,
     /// Admin listener of any broker. `VLTAVA_BOOTSTRAP` changes the default.
@@ -108,6 +110,10 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
                 "--drop-outputs would also delete the results of earlier records of {topic}, which are not \
                  processed again: leave it out, or add --force. Nothing was changed"
             ))),
+            Some(topic) if has_totals(&status) && !force => Err(CommandError::Failed(format!(
+                "history would be lost: the table of {name} would be computed again without the earlier \
+                 records of {topic}. To accept that, add --force. Nothing was changed"
+            ))),
             _ => Ok((skipped.is_some(), moved)),
         }
     });
@@ -161,6 +167,11 @@ fn check_resettable(status: &PipelineStatus, force: bool) -> Result<(), String> 
             headline(status)
         ));
     }
+    // The node rejects this too, but only after the offsets have moved.
+    let parsed = status.statement.as_ref().and_then(|it| vltava_sql::parse(&it.text).ok());
+    if matches!(parsed.as_deref(), Some([Statement::CreatePipeline(it)]) if it.view.is_some()) {
+        return Err(not_for_view(&status.name));
+    }
     // Only the store of this operator knows which rows the result has.
     if !force
         && status
@@ -175,6 +186,12 @@ fn check_resettable(status: &PipelineStatus, force: bool) -> Result<(), String> 
         ));
     }
     Ok(())
+}
+
+/// Whether a SQL pipeline aggregates a stream without windows, so that its table has all records so far.
+fn has_totals(status: &PipelineStatus) -> bool {
+    status.statement.is_some()
+        && status.nodes.iter().any(|it| it.kind() == Some(OperatorKind::Aggregate))
 }
 
 /// Warns that the first windows lack the records that a reset skips.

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawClient, Release, Tested, eventually, process, requests,
+    Broker, BrokerOptions, RawBatch, RawClient, Release, Tested, eventually, now_ms, process,
+    requests,
 };
 
 use super::life::{output, produce_lines};
@@ -83,6 +84,8 @@ pub(super) fn loss_of_history_needs_more_than_yes() -> Tested {
         let echoed = json!({ "sql": text, "confirmed": confirmed }).to_string();
         assert!(sql.request("POST /sql", &echoed)?.body.contains("has not run"));
     }
+    let reset = output(&broker, "pipeline reset sums --to-earliest")?;
+    assert!(reset.contains("history would be lost") && reset.contains("--force"), "{reset}");
     assert!(sql.runs("sums", SUMS)?);
 
     let confirmed = &sql.send(REBUILT, &Value::Null)?["confirm"]["confirmed"];
@@ -111,16 +114,25 @@ pub(super) fn statement_without_history_is_dropped_without_asking() -> Tested {
         ("day", recent(24), true),
         ("both", format!("{} UNION ALL SELECT -count(*) FROM orders", recent(1)), true),
     ];
-    order(&broker, 3)?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    for _ in 0..3 {
+        let batch = RawBatch::of_value("{}", now_ms() - 90 * 60_000).encode();
+        assert_eq!(requests::produce(&mut client, "orders", batch)?.error_code, 0);
+    }
+    order(&broker, 2)?;
     for (name, query, _) in &cases {
         sql.run(&format!("CREATE PIPELINE \"{name}\" AS INSERT INTO {name}_out {query}"))?;
     }
+    sql.run(&format!("CREATE PIPELINE later AS INSERT INTO later_out {}", recent(1)))?;
     expire(&broker, 2)?;
     for (name, _, asks) in cases {
         let last = sql.send(&format!("DROP PIPELINE \"{name}\""), &Value::Null)?;
         assert!(last.get(if asks { "confirm" } else { "end" }).is_some(), "{name}: {last}");
     }
-    requests::delete_topic(&mut RawClient::connect(broker.bootstrap())?, "orders")?;
+    // A client can delete records that retention would keep.
+    expire(&broker, 4)?;
+    assert!(preview(&sql, "DROP PIPELINE later")?.contains("History is lost"));
+    requests::delete_topic(&mut client, "orders")?;
     assert!(script(&broker, "DROP PIPELINE \"day\"", &[])?.0);
     let (_broker, sql) = with_orders(broker, &[])?;
     assert!(preview(&sql, "DROP PIPELINE \"both\"")?.contains("an earlier topic orders"));
@@ -185,6 +197,12 @@ pub(super) fn view_stops_if_records_expire_unread() -> Tested {
     sql.run(SUMS)?;
     await_spent(&broker, "v", 2)?;
     await_spent(&broker, "totals", 2)?;
+    let reset = output(&broker, "pipeline reset v --to-latest --force")?;
+    assert!(reset.contains("v is a materialized view"), "{reset}");
+    for command in ["reset", "finish"] {
+        let body = sql.request(&format!("POST /pipelines/v/{command}"), "")?.body;
+        assert!(body.contains("v is a materialized view"), "{body}");
+    }
     for name in ["v", "sums"] {
         assert!(output(&broker, &format!("pipeline pause {name}"))?.contains("is paused"));
     }
