@@ -2,7 +2,7 @@
 
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::statements::Statement;
-use vltava_sql::ast::{self, CreatePipeline};
+use vltava_sql::ast::{self, CreatePipeline, ObjectKind};
 use vltava_sql::{DIALECT, Plan, SECOND_DIALECT, Span, SqlError, SqlState};
 
 use super::SqlAccess;
@@ -15,7 +15,8 @@ const CHANGE_BYTES_MAX: usize = 300;
 
 impl SqlAccess<'_> {
     /// The dialect of a client's statement. `chosen` is that of its session, which applies only to reading
-    /// and writing rows. So whatever is stored has the dialect that the operator has selected.
+    /// and writing rows, and to `DROP TABLE`. So whatever is stored has the dialect that the operator has
+    /// selected.
     pub fn dialect_of(
         self,
         statement: &ast::Statement,
@@ -38,6 +39,10 @@ impl SqlAccess<'_> {
                         .with_state(SqlState::ObjectNotInPrerequisiteState));
                 }
                 Ok(chosen)
+            }
+            // A script for dialect 2 does not expect to lose a topic.
+            (ast::Statement::Drop(drop), Some(chosen)) if drop.kind == ObjectKind::Table => {
+                Ok(chosen.min(self.dialect()))
             }
             _ => Ok(self.dialect()),
         }

@@ -41,7 +41,7 @@ impl SqlAccess<'_> {
     /// lost, it takes two calls, and the second has the token of the first one's [`Preview`].
     pub async fn drop_relations(
         self,
-        drop: &DropRelations,
+        (drop, dialect): (&DropRelations, u16),
         names: &[Name],
         confirmed: Option<&str>,
     ) -> Result<Dropped, StatementError> {
@@ -50,8 +50,9 @@ impl SqlAccess<'_> {
             ObjectKind::Table => Action::new("table.drop", "table", &names[0].text),
             _ => Action::new("view.drop", "view", &names[0].text),
         });
+        let access = Access::clone(&change);
         let dropped =
-            SqlAccess(&Access::clone(&change)).remove(&mut change, drop, names, confirmed).await;
+            SqlAccess(&access).remove(&mut change, (drop, dialect), names, confirmed).await;
         finish(change, dropped.as_ref().err());
         dropped
     }
@@ -59,13 +60,13 @@ impl SqlAccess<'_> {
     async fn remove(
         self,
         change: &mut Change,
-        drop: &DropRelations,
+        (drop, dialect): (&DropRelations, u16),
         names: &[Name],
         confirmed: Option<&str>,
     ) -> Result<Dropped, StatementError> {
         let span = names[0].span;
         let image = self.newest_image().await?;
-        let deletes_tables = self.dialect() > vltava_sql::SECOND_DIALECT;
+        let deletes_tables = dialect > vltava_sql::SECOND_DIALECT;
         let mut request =
             DropRequest { cascades: drop.cascades, deletes_tables, ..DropRequest::default() };
         let mut notes = Vec::new();
@@ -111,6 +112,7 @@ impl SqlAccess<'_> {
         if !plan.views.is_empty() || !plan.deleted.is_empty() {
             self.commit_drop(change, (&request, &plan), span).await?;
         }
+        let skipped = notes.len();
         notes.extend(plan.views.iter().map(|it| format!("{} {} dropped", it.kind(), it.name())));
         let table = |topic: &str| {
             let text = image.topic(topic).and_then(|it| it.config.get(TABLE));
@@ -120,7 +122,8 @@ impl SqlAccess<'_> {
             notes.push(format!("table {} dropped, and the topic {topic} deleted", table(topic)));
         }
         for topic in &plan.undeclared {
-            self.change_declaration(topic, ConfigOperation::Delete, span).await?;
+            let changed = self.change_declaration(topic, ConfigOperation::Delete, span).await;
+            changed.map_err(|error| after_part(error, &notes[skipped..]))?;
             notes.push(format!(
                 "table {} dropped; the topic {topic} and its records stay",
                 table(topic)
@@ -197,4 +200,19 @@ impl SqlAccess<'_> {
         let dropped = change.commit(async |it| it.change_views(&decide).await).await;
         dropped.map_err(|error| rejected(error, span))
     }
+}
+
+/// The error of a `DROP` that has already `done` this. Each declaration is removed by a change of its own.
+fn after_part(error: StatementError, done: &[String]) -> StatementError {
+    if done.is_empty() {
+        return error;
+    }
+    let reason = match error {
+        StatementError::Invalid(error) | StatementError::Denied(error) => error.message,
+        StatementError::Failed(message) => message,
+    };
+    let done = done.join("; ");
+    StatementError::Failed(format!(
+        "{reason}; the statement has taken effect in part ({done}): run it again with IF EXISTS"
+    ))
 }

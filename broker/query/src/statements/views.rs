@@ -160,7 +160,7 @@ impl Runner<'_> {
         let names = drop.names.iter().map(|name| without_schema(name, &self.topics));
         let names = names.collect::<Result<Vec<_>, _>>()?;
         match self.session.complete(self.session.sql().drop_relations(
-            drop,
+            (drop, self.topics.dialect),
             &names,
             self.token(index),
         ))?? {

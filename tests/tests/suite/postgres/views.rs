@@ -394,7 +394,9 @@ fn drop_table_deletes_only_its_own_topic(broker: &Broker) -> Tested {
         rules.allow(TOPIC, ALL)?;
     }
     run(&mut client, all)?;
-    assert!(topics(broker, "del_")?.iter().eq(["del_copied", "del_older"]));
+    run(&mut client, "CREATE TABLE del_second (id integer PRIMARY KEY)")?;
+    run(&mut client, "SET vltava.dialect = 2; DROP TABLE del_second")?;
+    assert!(topics(broker, "del_")?.iter().eq(["del_copied", "del_older", "del_second"]));
 
     let is_drop = |it: &&Event| it.action == "table.drop" && it.result == Outcome::Ok;
     let events = await_events(broker, &format!("--kind change --user {user}"), |all| {
