@@ -28,7 +28,7 @@ impl Access {
 
     /// The caller's name, and whether the limits per user apply to it.
     pub fn sender(&self) -> Sender<'_> {
-        let is_limited = self.node.policy.is_limited(&self.caller);
+        let is_limited = self.node.policy.is_limited(&self.caller.principal);
         Sender { user: self.caller.principal.name(), is_limited, is_node: self.caller.is_system() }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use vltava_base::limits::producers::ProducerLimit;
 use vltava_metadata::limits::{Limit, Usage, UserLimits};
-use vltava_metadata::security::Caller;
+use vltava_metadata::security::Principal;
 use vltava_node::Kernel;
 use vltava_node::audit::Audit;
 use vltava_objects::Objects;
@@ -20,7 +20,6 @@ use vltava_security::tls::TlsFiles;
 use crate::commit::Commits;
 use crate::freshness::Freshness;
 use crate::registry::RegistryRuntime;
-use crate::statements::EXTERNAL;
 use crate::validation::Validator;
 use crate::verdict::VerdictSource;
 
@@ -66,19 +65,17 @@ impl Node {
     pub fn usage(&self) -> Vec<Usage> {
         let image = self.metadata.image();
         let mut pipelines: BTreeMap<(Limit, Arc<str>), usize> = BTreeMap::new();
-        for statement in image.statements.values() {
-            let owner = Caller::from_setting(statement.owner.trim_end_matches(EXTERNAL));
-            let Some(owner) = owner.filter(|it| self.policy.is_limited(it)) else { continue };
-            for (limit, used) in [(Limit::Pipelines, 1), (Limit::PipelineBytes, statement.bytes())]
-            {
-                *pipelines.entry((limit, owner.principal.name().into())).or_default() += used;
+        let mut add = |owner: &str, limit, used: usize| {
+            if let Some(owner) = Principal::parse(owner).filter(|it| self.policy.is_limited(it)) {
+                *pipelines.entry((limit, owner.name().into())).or_default() += used;
             }
+        };
+        for statement in image.statements.values() {
+            add(statement.owner_name(), Limit::Pipelines, 1);
+            add(statement.owner_name(), Limit::PipelineBytes, statement.bytes());
         }
         for (_, view) in image.views.all() {
-            let owner = Caller::from_setting(&format!("{} ::", view.owner));
-            let Some(owner) = owner.filter(|it| self.policy.is_limited(it)) else { continue };
-            let used = pipelines.entry((Limit::PipelineBytes, owner.principal.name().into()));
-            *used.or_default() += view.bytes();
+            add(&view.owner, Limit::PipelineBytes, view.bytes());
         }
         let mut usage = self.limits.usage();
         usage.extend(image.usage());

@@ -202,8 +202,9 @@ impl Access {
     ) -> Result<Self, String> {
         let Some(owner) = self.acting_as_owner(image, &statement.owner) else {
             let user = statement.owner_name();
+            let kind = if statement.uses.is_view { "MATERIALIZED VIEW" } else { "PIPELINE" };
             return Err(format!(
-                "its owner {user} no longer exists: take it over with CREATE OR REPLACE PIPELINE"
+                "its owner {user} no longer exists: take it over with CREATE OR REPLACE {kind}"
             ));
         };
         let missing = Metadata::new(image.clone(), &owner.caller, &self.node.policy)

@@ -260,8 +260,7 @@ impl MetadataRecord {
     pub fn since(&self) -> ClusterVersion {
         let of_fields = match self {
             Self::Statement { name: _, state: Some(state) }
-                if state.dialect >= 3
-                    || !(state.uses.starts.is_empty() && state.uses.derived.is_empty()) =>
+                if state.dialect >= 3 || state.uses.needs_version_7() =>
             {
                 ClusterVersion::V7
             }

@@ -35,6 +35,17 @@ pub enum Principal {
 }
 
 impl Principal {
+    /// Parses a principal as it is displayed. All parts of a node have the same permissions, so they become
+    /// one.
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.split_once(':')? {
+            ("User", name) if name == Self::Anonymous.name() => Some(Self::Anonymous),
+            ("User", name) => Some(Self::User(name.into())),
+            ("System", _) => Some(Self::System("node")),
+            _ => None,
+        }
+    }
+
     /// Its name without the type.
     pub fn name(&self) -> &str {
         match self {
@@ -83,17 +94,10 @@ impl Caller {
         format!("{} {}", self.principal, self.host)
     }
 
-    /// The inverse of [`Caller::to_setting`]. All parts of a node have the same permissions, so they become
-    /// one.
+    /// The inverse of [`Caller::to_setting`].
     pub fn from_setting(text: &str) -> Option<Self> {
         let (principal, host) = text.rsplit_once(' ')?;
-        let principal = match principal.split_once(':')? {
-            ("User", name) if name == Principal::Anonymous.name() => Principal::Anonymous,
-            ("User", name) => Principal::User(name.into()),
-            ("System", _) => Principal::System("node"),
-            _ => return None,
-        };
-        Some(Self { principal, host: host.parse().ok()? })
+        Some(Self { principal: Principal::parse(principal)?, host: host.parse().ok()? })
     }
 }
 
@@ -239,13 +243,13 @@ impl Policy {
 
     /// Whether the limits per user apply to a caller. They do not apply to super users and parts of a node,
     /// nor to clients without a login unless rules restrict these: they are not one user.
-    pub fn is_limited(&self, caller: &Caller) -> bool {
-        let is_one_user = match caller.principal {
+    pub fn is_limited(&self, principal: &Principal) -> bool {
+        let is_one_user = match principal {
             Principal::Anonymous => self.is_enforced && !self.is_dry_run,
             Principal::User(_) => true,
             Principal::System(_) => false,
         };
-        is_one_user && !self.super_users.contains(caller.principal.name())
+        is_one_user && !self.super_users.contains(principal.name())
     }
 
     /// Whether the caller may do everything, regardless of ACL rules.

@@ -156,6 +156,17 @@ impl Uses {
         texts.chain(offsets).chain(views).chain(self.result.iter().map(ViewResult::bytes)).sum()
     }
 
+    /// Whether it has a field that release 1.1 cannot read.
+    pub(crate) fn needs_version_7(&self) -> bool {
+        self.is_view
+            || self.result.is_some()
+            || self.width.is_some()
+            || !self.views.is_empty()
+            || !self.small_tables.is_empty()
+            || !self.starts.is_empty()
+            || !self.derived.is_empty()
+    }
+
     /// Whether the statement may write to a topic.
     pub fn writes_to(&self, topic: &str) -> bool {
         self.writes.contains(topic) || self.prefix.as_ref().is_some_and(|it| topic.starts_with(it))

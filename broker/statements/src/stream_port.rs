@@ -360,7 +360,8 @@ impl LogAccess for NodeLogs {
     fn capacity(&self) -> Option<Box<dyn TaskCapacity>> {
         // The code of a pipeline in Rust could block while it holds a permit.
         let (running, node) = (self.statement.as_ref()?, self.node.upgrade()?);
-        let is_limited = running.caller().is_some_and(|owner| node.policy.is_limited(&owner));
+        let is_limited =
+            running.caller().is_some_and(|owner| node.policy.is_limited(&owner.principal));
         let limits = is_limited.then(|| Arc::clone(&node.limits));
         Some(node.resources.task_capacity(&running.user(), limits))
     }

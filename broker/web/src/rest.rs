@@ -32,6 +32,7 @@ use vltava_base::resources::{FixedPool, Pool, Use};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Principal, Resource};
+use vltava_protocol::ErrorCode;
 use vltava_streams::Keys;
 
 use self::body::{BODY_BYTES_MAX, Incoming, announced};
@@ -175,7 +176,14 @@ impl Api {
 
     /// A topic that is not internal.
     fn topic(&self, operation: Operation, name: &str) -> Result<Arc<TopicImage>, RestError> {
-        let topic = self.access.topic(operation, name).and_then(|topic| topic.image());
+        let topic = self.access.topic(operation, name);
+        if matches!(topic, Err(ErrorCode::InvalidTopicException)) {
+            return Err(RestError::new(
+                StatusCode::FORBIDDEN,
+                "Only its materialized view can write to this topic.",
+            ));
+        }
+        let topic = topic.and_then(|topic| topic.image());
         let topic = topic.ok().filter(|topic| !topic.kind().is_internal());
         topic.ok_or_else(RestError::topic_not_found)
     }

@@ -24,13 +24,13 @@ async fn flow(cx: RequestContext) -> Response {
     let mut groups = cluster.groups();
     let mut clients = cluster.clients();
     let pipelines = cluster.pipelines();
-    let total = topics.len();
     let metadata = cx.access().metadata();
     let is_view = |name: &str| metadata.view_owning(name) == Some(name);
     // Each materialized view has a topic for errors, which is usually empty.
     topics.retain(|it| {
         metadata.view_owning(&it.name).is_none() || is_view(&it.name) || it.records != Some(0)
     });
+    let total = topics.len();
     let mut used: HashSet<&String> = HashSet::new();
     used.extend(groups.iter().flat_map(|group| &group.stats.topics));
     used.extend(clients.iter().flat_map(|client| &client.writes));
