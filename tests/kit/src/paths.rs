@@ -10,7 +10,7 @@ use super::Tested;
 /// an executable that was copied elsewhere, it is the directory of the copy.
 pub fn target() -> Tested<PathBuf> {
     let executable = std::env::current_exe()?;
-    let profile = executable.ancestors().find(|path| path.join("deps").is_dir());
+    let profile = executable.ancestors().find(|path| path.join(".cargo-lock").is_file());
     Ok(profile.unwrap_or(&executable).parent().ok_or("this program is in no directory")?.into())
 }
 

@@ -156,8 +156,8 @@ fn rust(project: &Path, archive: &Path) -> Tested<Runner> {
     "#;
     unpack(project, archive)?;
     fs::write(project.join("Cargo.toml"), MANIFEST)?;
-    let rdkafka = compiled_rdkafka()?;
-    let libraries = rdkafka.parent().ok_or("a file has a directory")?;
+    let libraries = project.join("libraries");
+    let rdkafka = compiled_rdkafka(&libraries)?;
     let flags =
         format!("--extern=rdkafka={}\x1f-Ldependency={}", rdkafka.display(), libraries.display());
     let test = |name| {
@@ -170,17 +170,28 @@ fn rust(project: &Path, archive: &Path) -> Tested<Runner> {
     Ok(Runner { orders: test("orders"), failures: test("failures"), all_failed })
 }
 
-/// The newest build of rdkafka beside this program. Compiling it again would take minutes.
-fn compiled_rdkafka() -> Tested<PathBuf> {
+/// Links all libraries of this program's build into `links`, and returns the newest build of rdkafka among
+/// them. Compiling it again would take minutes.
+fn compiled_rdkafka(links: &Path) -> Tested<PathBuf> {
+    // Cargo writes each file to `build/PACKAGE/HASH/out`.
     let program = std::env::current_exe()?;
+    let build = program.ancestors().nth(4).ok_or("this program is not in Cargo's directory")?;
+    let mut files = vec![build.to_owned()];
+    for below in ["", "", "out"] {
+        let directories = files.iter().filter_map(|path| fs::read_dir(path.join(below)).ok());
+        files = directories.flatten().map(|entry| Ok(entry?.path())).collect::<Tested<_>>()?;
+    }
+    fs::create_dir(links)?;
     let mut builds = Vec::new();
-    for entry in fs::read_dir(program.parent().ok_or("a file has a directory")?)? {
-        let entry = entry?;
-        let path = entry.path();
-        if entry.file_name().to_string_lossy().starts_with("librdkafka-")
-            && path.extension().is_some_and(|extension| extension == "rlib")
-        {
-            builds.push((entry.metadata()?.modified()?, path));
+    for file in files {
+        let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let extension = file.extension().and_then(|it| it.to_str()).unwrap_or_default();
+        // The outputs of build scripts have no hash in their names.
+        if name.contains('-') && ["rlib", "rmeta", "so"].contains(&extension) {
+            std::os::unix::fs::symlink(&file, links.join(name))?;
+        }
+        if name.starts_with("librdkafka-") && extension == "rlib" {
+            builds.push((file.metadata()?.modified()?, links.join(name)));
         }
     }
     Ok(builds.into_iter().max().ok_or("cannot find the compiled rdkafka")?.1)
