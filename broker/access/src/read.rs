@@ -60,6 +60,10 @@ pub struct RecordsRead {
     /// Whole batches; the first may begin before `from`.
     #[serde(with = "base64")]
     pub batches: Vec<Bytes>,
+    /// The batches are from a log that was compacted at most up to this offset. Another node does not report
+    /// it, but compaction never passes the last stable offset.
+    #[serde(skip)]
+    pub compacted_end: Option<Offset>,
 }
 
 impl PeerRequest for ReadRecords {
@@ -167,7 +171,14 @@ impl Topic<'_> {
         let (log_start_offset, readable_end) = (view.log_start_offset.0, view.high_watermark.0);
         let is_out_of_range =
             !(log_start_offset..=readable_end + view.withheld).contains(&offset.0);
-        Ok(RecordsRead { from: offset.0, log_start_offset, readable_end, is_out_of_range, batches })
+        Ok(RecordsRead {
+            from: offset.0,
+            log_start_offset,
+            readable_end,
+            is_out_of_range,
+            batches,
+            compacted_end: None,
+        })
     }
 
     /// Reads from a leader that may run release 1.0.
@@ -224,6 +235,7 @@ impl Topic<'_> {
                 readable_end: view.last_stable_offset.0,
                 is_out_of_range: false,
                 batches: Vec::new(),
+                compacted_end: None,
             };
             let Leadership { leader, is_leader, is_offline, .. } = partition.leadership();
             let is_beyond = from > view.log_end_offset;
@@ -232,7 +244,9 @@ impl Topic<'_> {
             }
             if from < view.last_stable_offset {
                 let batches = batches(self, &partition, &view, from).await?;
-                return Ok(Some(RecordsRead { batches, ..read }));
+                // The read may have needed a newer view.
+                let compacted_end = Some(partition.view().compacted_end);
+                return Ok(Some(RecordsRead { batches, compacted_end, ..read }));
             }
             if is_beyond || !is_leader && (is_offline || leader.is_none()) {
                 return Ok(None);
@@ -311,6 +325,7 @@ mod tests {
             readable_end: 3,
             is_out_of_range: false,
             batches: batches.iter().copied().map(Bytes::from_static).collect(),
+            compacted_end: None,
         };
         for (sent, arrives) in [(&[&b"ab"[..], b"\xff"][..], &[&b"ab\xff"[..]][..]), (&[], &[])] {
             let text = serde_json::to_string(&read(sent)).unwrap();

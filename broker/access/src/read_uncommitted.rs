@@ -73,6 +73,7 @@ impl Topic<'_> {
             readable_end: view.high_watermark.0,
             is_out_of_range: from < view.log_start_offset,
             batches: Vec::new(),
+            compacted_end: None,
         };
         if !read.is_out_of_range && from < view.high_watermark {
             let reading = self.read_tiers(&partition, &view, move |view| {

@@ -15,7 +15,7 @@ use vltava_client::StartOffset;
 use vltava_findings::text::plain_list;
 use vltava_metadata::security::Operation;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp, TopicId};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::plain::lost_offsets;
 use vltava_sql::SqlState;
@@ -35,6 +35,8 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 /// One read from each partition of a topic takes, together, one part in this many of the query's memory. A
 /// read has at least one batch.
 const READS_PART: usize = 8;
+/// How often the scan of a table moves the end of a partition, because compaction has passed it.
+const EXTENSIONS_MAX: u8 = 8;
 
 /// The positions in all partitions of a topic.
 #[derive(Debug)]
@@ -50,7 +52,7 @@ pub(super) struct Cursor {
     pub(super) held: Vec<HeldRange>,
     /// Whether it reads beyond the last stable offsets.
     reads_held: bool,
-    /// Whether it fails if compaction passes its end, and so may have removed a row that it has not read.
+    /// Whether it reads on if compaction passes its end. The record that has replaced a row may be there.
     pub(super) needs_all_rows: bool,
 }
 
@@ -62,8 +64,10 @@ struct Range {
     has_read: bool,
     /// Whether `next` was found by its time, and nothing has been read since.
     is_found: bool,
-    /// Whether it has read a batch that compaction may have written.
-    has_read_compacted: bool,
+    /// The records that have replaced those that were missing from its batches are before this offset.
+    replaced_before: Offset,
+    /// How often `end` was moved there.
+    extensions: u8,
 }
 
 /// Whole batches. The first may begin before `from`.
@@ -208,11 +212,12 @@ impl Cursor {
         partition: i32,
     ) -> Result<Option<Batches>, Stop> {
         loop {
-            let range = self.ranges[partition as usize];
+            let range = &mut self.ranges[partition as usize];
+            if self.needs_all_rows && !range.follow_compaction() {
+                return Err(overtaken(&self.name));
+            }
+            let range = *range;
             if range.next >= range.end {
-                if self.needs_all_rows && range.has_read_compacted {
-                    self.check_not_overtaken(session, partition, range.end)?;
-                }
                 return Ok(None);
             }
             let read = self.read(session, partition, range)?;
@@ -220,21 +225,6 @@ impl Cursor {
                 return Ok(Some(batches));
             }
         }
-    }
-
-    /// Compaction removes a record once it has passed a later one with its key, which may be after `end`.
-    fn check_not_overtaken(
-        &self,
-        session: &Session,
-        partition: i32,
-        end: Offset,
-    ) -> Result<(), Stop> {
-        if !starts_compacted(&self.read(session, partition, Range::new(end, end))?) {
-            return Ok(());
-        }
-        let message =
-            format!("{} was compacted while it was read, so rows may be missing", self.name);
-        Err(Stop::failed_with(SqlState::SerializationFailure, message, "run the statement again"))
     }
 
     /// At the end of a partition: moves that end to the current one, and returns the first new batches.
@@ -323,7 +313,24 @@ impl Cursor {
 
 impl Range {
     fn new(next: Offset, end: Offset) -> Self {
-        Self { next, end, has_read: false, is_found: false, has_read_compacted: false }
+        Self {
+            next,
+            end,
+            has_read: false,
+            is_found: false,
+            replaced_before: Offset::ZERO,
+            extensions: 0,
+        }
+    }
+
+    /// At its end, moves that end past the records that have replaced missing ones. Returns false if
+    /// compaction has passed the end too often.
+    fn follow_compaction(&mut self) -> bool {
+        if self.next >= self.end && self.next < self.replaced_before {
+            self.end = self.replaced_before;
+            self.extensions += 1;
+        }
+        self.extensions <= EXTENSIONS_MAX
     }
 
     /// Moves past the first batches of a read, and returns them.
@@ -357,7 +364,12 @@ impl Range {
             }
             self.next = header.end_offset();
             self.has_read = true;
-            self.has_read_compacted |= header.producer_id == ProducerId::NONE;
+            // A compacted batch also spans the offsets of the records that were removed.
+            let span = header.end_offset() - header.base_offset;
+            if span > i64::from(header.record_count) && !header.attributes.is_control() {
+                let end = read.compacted_end.unwrap_or(Offset(read.readable_end));
+                self.replaced_before = self.replaced_before.max(end);
+            }
             if bytes >= bytes_max {
                 break;
             }
@@ -368,13 +380,6 @@ impl Range {
     fn len(&self) -> u64 {
         (self.end.0 - self.next.0).max(0) as u64
     }
-}
-
-/// Whether the first batch of a read of a materialized view is compacted. Its tasks write with producer ids,
-/// and compaction removes those.
-fn starts_compacted(read: &RecordsRead) -> bool {
-    let first = read.batches.first().and_then(|batch| BatchHeader::parse(batch).ok());
-    first.is_some_and(|header| header.producer_id == ProducerId::NONE)
 }
 
 /// Consecutive batches of a read in one piece. They are copied only if they are not in one piece already, or
@@ -433,12 +438,19 @@ pub(super) fn held_warning(topic: &str, held: &[HeldRange]) -> Option<String> {
     })
 }
 
+fn overtaken(topic: &str) -> Stop {
+    let message = format!("{topic} is compacted faster than it is read, so rows may be missing");
+    Stop::failed_with(SqlState::SerializationFailure, message, "run the statement again")
+}
+
 fn deleted(topic: &str) -> Stop {
     Stop::failed(format!("the topic {topic} was deleted"), "")
 }
 
 #[cfg(test)]
 mod tests {
+    use vltava_protocol::ids::LeaderEpoch;
+    use vltava_protocol::record::plain::empty;
     use vltava_protocol::record::{BatchBuilder, BatchFields, Codec};
 
     use super::*;
@@ -465,7 +477,37 @@ mod tests {
             readable_end: 9,
             is_out_of_range: false,
             batches,
+            compacted_end: None,
         }
+    }
+
+    #[test]
+    fn range_follows_a_compaction_that_has_removed_its_records() {
+        let removed = |from, to| vec![empty(Offset(from), LeaderEpoch(0), Offset(to))];
+        // The last stable offset is 9.
+        for (batches, compacted_end, end) in [
+            (read(&[0, 2]).batches, Some(7), 4),
+            (read(&[0, 2]).batches, None, 4),
+            (removed(0, 4), Some(4), 4),
+            (removed(0, 4), Some(7), 7),
+            (removed(0, 4), None, 9),
+        ] {
+            let mut range = range(0, 4);
+            let compacted_end = compacted_end.map(Offset);
+            let read = RecordsRead { batches, compacted_end, ..read(&[]) };
+            range.consume(&read, usize::MAX).unwrap();
+            assert!(range.follow_compaction());
+            assert_eq!(range.end.0, end, "{compacted_end:?}");
+        }
+
+        let mut range = range(0, 1);
+        let passes = (1..100).take_while(|end| {
+            let batches = removed(end - 1, *end);
+            let read = RecordsRead { batches, compacted_end: Some(Offset(end + 1)), ..read(&[]) };
+            range.consume(&read, usize::MAX).unwrap();
+            range.follow_compaction()
+        });
+        assert_eq!(passes.count(), usize::from(EXTENSIONS_MAX));
     }
 
     #[test]

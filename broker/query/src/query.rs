@@ -120,8 +120,7 @@ impl Query {
                 _ => Cursor::open(session, &source.topic, last.filter(|_| !source.is_table)),
             }?;
             cursor.check_partitions(session, source.partitions)?;
-            let owner = session.access().metadata().view_owning(&source.topic);
-            cursor.needs_all_rows = source.is_table && !is_stream && owner == Some(&source.topic);
+            cursor.needs_all_rows = source.is_table && !is_stream;
             inputs.push(Input::Topic(cursor));
         }
         Ok(Self {

@@ -12,7 +12,8 @@ use tokio::runtime::Handle;
 use vltava_base::resources::Use;
 use vltava_base::supervisor::{Watchdog, blocking};
 use vltava_base::tasks;
-use vltava_metadata::config::topic::ROWS;
+use vltava_metadata::ClusterVersion;
+use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
 use vltava_protocol::record::memory::BatchMemory;
 use vltava_storage::compaction::{CompactionError, KEY_BYTES, Pace};
@@ -108,8 +109,13 @@ impl Cleaning {
     /// Completes the segments that have most records of a SQL table, because a query reads all of them.
     async fn roll_tables(&self, partitions: &[Arc<Partition>]) {
         let image = self.kernel.metadata.image();
+        // A scan on a node of release 1.1 misses rows if compaction passes it.
+        if image.version < ClusterVersion::V7 {
+            return;
+        }
         let tables = partitions.iter().filter(|partition| {
-            image.topic_by_id(partition.topic_id()).is_some_and(|it| it.config.contains_key(ROWS))
+            let rows = image.topic_by_id(partition.topic_id()).and_then(|it| it.config.get(ROWS));
+            rows.is_some_and(|rows| rows == ROWS_TABLE)
         });
         let tables: Vec<_> = tables.cloned().collect();
         let now = self.kernel.clock.now();

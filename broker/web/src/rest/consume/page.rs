@@ -238,7 +238,14 @@ mod tests {
         };
         let batches = batches.iter().map(batch).collect();
         let readable_end = end;
-        RecordsRead { from, log_start_offset: 0, readable_end, is_out_of_range: false, batches }
+        RecordsRead {
+            from,
+            log_start_offset: 0,
+            readable_end,
+            is_out_of_range: false,
+            batches,
+            compacted_end: None,
+        }
     }
 
     /// The page, if the registry has no schema.
