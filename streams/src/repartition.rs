@@ -12,9 +12,9 @@
 //!
 //! ```text
 //! watermark    time: the task's
-//!              header: version u8 = 0 | newest upstream time i64 | read upstream i64 | read i64
+//!              header: version u8 | newest upstream time i64 | read upstream i64 | read i64
 //!                      and if it is idle: due i64 | positions i64…
-//!              or:     version u8 = 1 | caught up i64 | the same
+//!              version: 1 if it has caught up, and otherwise 0
 //! ```
 
 use std::time::{Duration, Instant};
@@ -32,7 +32,7 @@ use crate::state::store::{StateStore, StoreId};
 /// The header of a watermark, which has neither key nor value.
 const WATERMARK: &[u8] = b"vltava.time";
 const VERSION: u8 = 0;
-/// The version of a watermark with [`Progress::caught_up`], which needs cluster version 7.
+/// The version of a watermark with [`Progress::has_caught_up`], which needs cluster version 7.
 const CAUGHT_UP_VERSION: u8 = 1;
 /// The interval between watermarks, per partition that gets them, because each one costs an append.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -65,8 +65,8 @@ pub(crate) struct Progress {
     pub(crate) read: i64,
     /// Set if it has nothing to read.
     pub(crate) idle: Option<Idle>,
-    /// A time on the wall clock. It has processed all records that the user topics before it had by then.
-    pub(crate) caught_up: Option<Timestamp>,
+    /// Whether it has processed all records that the user topics before it had when their tasks started.
+    pub(crate) has_caught_up: bool,
 }
 
 /// What readers need to know about an idle task.
@@ -85,8 +85,7 @@ impl Progress {
         });
         let (time, read_before) = self.upstream;
         let numbers = [time.0, read_before, self.read].into_iter().chain(idle);
-        let numbers = self.caught_up.map(|time| time.0).into_iter().chain(numbers);
-        let version = if self.caught_up.is_some() { CAUGHT_UP_VERSION } else { VERSION };
+        let version = if self.has_caught_up { CAUGHT_UP_VERSION } else { VERSION };
         [version].into_iter().chain(numbers.flat_map(i64::to_be_bytes)).collect()
     }
 
@@ -94,13 +93,12 @@ impl Progress {
         let (version, numbers) = bytes.split_first().filter(|_| !is_newer(bytes))?;
         let (numbers, rest) = numbers.as_chunks();
         let mut numbers = numbers.iter().map(|number| i64::from_be_bytes(*number));
-        let caught_up = if *version == VERSION { None } else { Some(Timestamp(numbers.next()?)) };
         let time = Timestamp(numbers.next().filter(|_| rest.is_empty())?);
         let upstream = (time, numbers.next()?);
         let read = numbers.next()?;
         let due = numbers.next().map(Timestamp);
         let idle = due.map(|due| Idle { due, positions: numbers.map(Offset).collect() });
-        Some(Self { upstream, read, idle, caught_up })
+        Some(Self { upstream, read, idle, has_caught_up: *version == CAUGHT_UP_VERSION })
     }
 }
 
@@ -161,8 +159,8 @@ pub(crate) struct InputWatermark {
     pub(crate) is_idle: bool,
     /// The writer with the oldest time among those that are not idle.
     pub(crate) slowest: Option<(Timestamp, i32)>,
-    /// The oldest [`Progress::caught_up`] among them.
-    pub(crate) caught_up: Timestamp,
+    /// Whether each writer is idle, or [has caught up](Progress::has_caught_up).
+    pub(crate) has_caught_up: bool,
 }
 
 impl RepartitionInput {
@@ -190,7 +188,7 @@ impl RepartitionInput {
     /// all tasks before it have caught up, so records that these have received since do not count.
     pub(crate) fn has_passed(&self, rows: &StateStore, time: Timestamp) -> bool {
         let all = self.combine(rows, |_| true);
-        all.is_some_and(|all| all.is_idle || all.limit.max(all.caught_up) >= time)
+        all.is_some_and(|all| all.has_caught_up || all.limit >= time)
     }
 
     /// Combines the watermarks of all writers. `is_at_end` checks the sum in [`Progress::upstream`].
@@ -211,9 +209,9 @@ impl RepartitionInput {
             limit,
             is_idle: true,
             slowest: None,
-            caught_up: limit,
+            has_caught_up: true,
         };
-        for (task, (time, Progress { upstream, read, idle, caught_up })) in writers {
+        for (task, (time, Progress { upstream, read, idle, has_caught_up })) in writers {
             let is_current = Some(upstream) == newest_upstream && is_at_end(upstream.1);
             let ends = self.ends.get(task as usize).map_or(&[][..], Vec::as_slice);
             let has_read = |it: &Idle| ends.iter().zip(&it.positions).all(|(end, at)| at >= end);
@@ -221,9 +219,7 @@ impl RepartitionInput {
             all.newest = all.newest.max(time);
             all.read = all.read.wrapping_add(read);
             all.is_idle &= idle.is_some();
-            if idle.is_none() {
-                all.caught_up = all.caught_up.min(caught_up.unwrap_or(Timestamp::NONE));
-            }
+            all.has_caught_up &= has_caught_up || idle.is_some();
             all.slowest =
                 all.slowest.into_iter().chain(idle.is_none().then_some((time, task))).min();
             let limit = idle.map_or(time, |idle| Timestamp(idle.due.0.saturating_sub(1)));
@@ -344,8 +340,12 @@ mod tests {
                 due: Timestamp(due),
                 positions: vec![Offset(position)],
             });
-            let progress =
-                Progress { upstream: (Timestamp(upstream), 0), read: 0, idle, caught_up: None };
+            let progress = Progress {
+                upstream: (Timestamp(upstream), 0),
+                read: 0,
+                idle,
+                has_caught_up: false,
+            };
             store_watermark(&mut rows, &input.source, from, Timestamp(time), &progress.encode());
             let all = input.watermark(&rows);
             all.map(|all| (all.newest.min(all.limit).0, all.is_idle))
@@ -380,7 +380,7 @@ mod tests {
                 upstream: (Timestamp(9), read_before),
                 read: read_before,
                 idle,
-                caught_up: None,
+                has_caught_up: false,
             };
             store_watermark(&mut rows, &source, ProducerId(task), Timestamp(9), &progress.encode());
             input.watermark(&rows).is_some_and(|all| all.is_idle)
@@ -399,7 +399,8 @@ mod tests {
         input.upstream_end = Some(6);
         for is_idle in [false, true] {
             let idle = is_idle.then(|| Idle { due: Timestamp(i64::MAX), positions: Vec::new() });
-            let progress = Progress { upstream: (Timestamp(9), 5), read: 5, idle, caught_up: None };
+            let progress =
+                Progress { upstream: (Timestamp(9), 5), read: 5, idle, has_caught_up: false };
             store_watermark(&mut rows, &source, ProducerId(0), Timestamp(9), &progress.encode());
             assert_eq!(input.watermark(&rows).unwrap().limit, Timestamp(9));
             assert_eq!(input.has_passed(&rows, Timestamp(100)), is_idle);
@@ -421,7 +422,7 @@ mod tests {
         ];
         let sent = writes.map(|(ms, time, read)| {
             let progress =
-                Progress { upstream: (Timestamp::NONE, 0), read, idle: None, caught_up: None };
+                Progress { upstream: (Timestamp::NONE, 0), read, idle: None, has_caught_up: false };
             schedule.on_write(1, Timestamp(time), progress, start + Duration::from_millis(ms)).0
         });
         assert_eq!(sent, [true, false, true, false, true, false, true]);
@@ -431,9 +432,10 @@ mod tests {
     fn progress_is_read_as_it_was_written() {
         let idle = Idle { due: Timestamp(5), positions: vec![Offset(1), Offset(2)] };
         for idle in [None, Some(idle)] {
-            for caught_up in [None, Some(Timestamp(6))] {
+            for has_caught_up in [false, true] {
                 let idle = idle.clone();
-                let progress = Progress { upstream: (Timestamp(-1), 3), read: 4, idle, caught_up };
+                let progress =
+                    Progress { upstream: (Timestamp(-1), 3), read: 4, idle, has_caught_up };
                 assert_eq!(Progress::decode(&progress.encode()), Some(progress));
             }
         }
@@ -444,9 +446,9 @@ mod tests {
     fn watermarks_match_their_samples() {
         let mut samples = vltava_samples::Samples::new("watermarks");
         let idle = Idle { due: Timestamp(4), positions: vec![Offset(5)] };
-        for (idle, caught_up) in [(None, None), (Some(idle), None), (None, Some(Timestamp(6)))] {
+        for (idle, has_caught_up) in [(None, false), (Some(idle), false), (None, true)] {
             let mut progress =
-                Progress { upstream: (Timestamp(1), 2), read: 3, idle, caught_up }.encode();
+                Progress { upstream: (Timestamp(1), 2), read: 3, idle, has_caught_up }.encode();
             samples.bytes(WATERMARK.escape_ascii(), &progress);
             assert!(!is_newer(&progress));
             progress[0] = CAUGHT_UP_VERSION + 1;

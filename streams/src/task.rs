@@ -520,7 +520,7 @@ impl StreamTask {
         let positions: Vec<_> = inputs.map(|input| input.position).collect();
         let read = positions.iter().fold(upstream.1, |sum, position| sum.wrapping_add(position.0));
         let idle = Some(Idle { due: Timestamp(due), positions });
-        Progress { upstream: *upstream, read, idle, caught_up: None }
+        Progress { upstream: *upstream, read, idle, has_caught_up: false }
     }
 
     /// Whether the writers of an input have processed everything up to `began`.

@@ -207,6 +207,13 @@ impl Inputs {
         view.is_current().then_some(view.high_watermark)
     }
 
+    /// An end that an input has had since the task was activated. A leader on another node reports one with
+    /// each response, also while there is more to read.
+    pub(crate) fn reported_end(&self, input: usize) -> Option<Offset> {
+        let response = self.all[input].reader.response().and_then(Result::ok);
+        self.current_end(input).or(response.map(|it| it.view.high_watermark))
+    }
+
     /// `None` if there is more to read here; otherwise whether this node is in contact with the leaders.
     pub(crate) fn are_silent(&self, task: &StreamTask) -> Option<bool> {
         let mut is_all = true;

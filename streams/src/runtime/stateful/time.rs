@@ -87,8 +87,7 @@ impl Timekeeper {
         if to_all && partitions > 0 {
             self.caught_up.advance(cx);
         }
-        // The schedule does not see this time. It always changes, so the task would never become silent.
-        let progress = Progress { caught_up: self.caught_up.time, ..progress };
+        let progress = Progress { has_caught_up: self.caught_up.is_reached, ..progress };
         if cx.task.write_watermarks(to_all, &progress) && !to_all {
             self.watermarks.on_some();
         }

@@ -269,7 +269,7 @@ mod tests {
             let time = Timestamp(read);
             let idle = Some(Idle { due: end, positions: Vec::new() });
             let progress =
-                Progress { upstream: (time, read), read, idle, caught_up: None }.encode();
+                Progress { upstream: (time, read), read, idle, has_caught_up: false }.encode();
             store_watermark(&mut task.state, &source, ProducerId(writer), time, &progress);
             assert_eq!(task.complete_before(false), expected);
         }
