@@ -18,14 +18,15 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
+use vltava_base::resources::{FixedPool, Pool};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_protocol::ids::{Offset, TopicId, TopicName};
+use vltava_protocol::ids::{TopicId, TopicName};
 use vltava_sql::SqlError;
 
 pub use self::catch_up::{Reports, start};
 use self::commits::{OwnCommits, Unconfirmed};
-use self::graph::Graph;
+use self::graph::{Basis, Graph};
 use self::report::Report;
 pub use self::requests::{AwaitStable, ReachOffsets};
 use self::round::{Lag, Outcome};
@@ -63,19 +64,27 @@ impl Default for Tolerance {
 }
 
 /// What a node knows about the freshness of the topics that are read through it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Freshness {
     state: Mutex<State>,
     /// Wakes the service for [`State::starting`].
     started: Notify,
+    /// Each running wait has one, and so has each request for the end of a transaction.
+    permits: Pool,
+}
+
+impl Default for Freshness {
+    fn default() -> Self {
+        let permits = FixedPool::FreshWaits.create();
+        Self { state: Mutex::default(), started: Notify::new(), permits }
+    }
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// The number of the last [`Moment`].
     moments: u64,
-    /// Each entry has the offset of the metadata with which it was last compared.
-    entries: HashMap<TopicName, (Offset, Arc<Entry>)>,
+    entries: HashMap<TopicName, (Basis, Arc<Entry>)>,
     commits: OwnCommits,
     starting: Vec<Running>,
 }
@@ -109,6 +118,8 @@ impl Entry {
 #[derive(Debug)]
 struct Running {
     entry: Arc<Entry>,
+    /// Those of the user who has started it.
+    permits: Pool,
     outcome: Option<Outcome>,
 }
 
@@ -127,8 +138,8 @@ impl Freshness {
 
     /// The entry of a topic, unless that does not exist.
     fn entry(&self, image: &MetadataImage, topic: &str) -> Option<Arc<Entry>> {
-        if let Some((applied, entry)) = self.state.lock().entries.get(topic)
-            && *applied >= image.applied
+        if let Some((basis, entry)) = self.state.lock().entries.get_mut(topic)
+            && basis.advance(image, &entry.graph)
         {
             return Some(entry.clone());
         }
@@ -138,45 +149,38 @@ impl Freshness {
         if entries.len() > 2 * image.topic_count() {
             entries.retain(|name, _| image.topic(name).is_some());
         }
-        let known = entries.get(&topic.name).filter(|(_, entry)| entry.graph == graph);
-        let entry = if let Some((_, entry)) = known {
-            entry.clone()
-        } else {
-            let (waits, lag, ended) = Default::default();
-            Arc::new(Entry { topic: topic.name.clone(), graph, waits, lag, ended })
+        let entry = match entries.get(&topic.name) {
+            // Another reader has had a newer image.
+            Some((basis, entry)) if basis.applied > image.applied => return Some(entry.clone()),
+            Some((_, entry)) if entry.graph == graph => entry.clone(),
+            _ => {
+                let (waits, lag, ended) = Default::default();
+                Arc::new(Entry { topic: topic.name.clone(), graph, waits, lag, ended })
+            }
         };
-        entries.insert(topic.name.clone(), (image.applied, entry.clone()));
+        entries.insert(topic.name.clone(), (Basis::of(image, &entry.graph), entry.clone()));
         Some(entry)
-    }
-
-    /// Returns an outcome that meets the need, if there is one. Starts a wait if one is needed, or will soon
-    /// be.
-    fn request(&self, entry: &Arc<Entry>, need: Need) -> Option<(Moment, Arc<Outcome>)> {
-        let mut state = self.state.lock();
-        let (known, starts) = entry.waits.lock().request(need, state.now());
-        if starts {
-            state.starting.push(Running { entry: entry.clone(), outcome: None });
-            self.started.notify_one();
-        }
-        known
     }
 }
 
 impl Access {
-    /// Waits until a read of these topics would be fresh, and would have the caller's own commits. Returns
-    /// the warnings for the reader. It skips the topics that the caller may not read. Cancel-safe.
+    /// Waits until a read of these topics would be fresh, and would have the caller's own commits. The
+    /// caller's open transaction has writes to the topics `uncommitted`. Returns the warnings for the reader.
+    /// It skips the topics that the caller may not read. Cancel-safe.
     ///
-    /// Errors: a materialized view cannot be fresh or has failing rows, or a commit is held back.
+    /// Errors: a materialized view cannot be fresh, has failing rows, or depends on an uncommitted write; or
+    /// a commit is held back.
     pub async fn await_fresh(
         &self,
         topics: &[&str],
         tolerance: Tolerance,
+        uncommitted: &[TopicId],
     ) -> Result<Vec<String>, SqlError> {
         let arrival = self.node.freshness.now();
         if let [topic] = topics {
-            return self.await_topic(topic, tolerance, arrival).await;
+            return self.await_topic(topic, tolerance, uncommitted, arrival).await;
         }
-        let waits = topics.iter().map(|topic| self.await_topic(topic, tolerance, arrival));
+        let waits = topics.iter().map(|it| self.await_topic(it, tolerance, uncommitted, arrival));
         Ok(try_join_all(waits).await?.concat())
     }
 
@@ -185,18 +189,29 @@ impl Access {
     /// warnings for the caller, who needs only the permission to read the topic. Cancel-safe.
     ///
     /// Errors: the topic is a materialized view that cannot catch up, or that has failing rows unless
-    /// `skips_errors`; the caller cannot read it; or the cluster version is below 7.
-    pub async fn flush(&self, topic: &str, skips_errors: bool) -> Result<Vec<String>, SqlError> {
+    /// `skips_errors`; it depends on one of the topics `uncommitted`; the caller cannot read it; or the
+    /// cluster version is below 7.
+    pub async fn flush(
+        &self,
+        topic: &str,
+        skips_errors: bool,
+        uncommitted: &[TopicId],
+    ) -> Result<Vec<String>, SqlError> {
         let entry = self.readable_entry(topic).ok_or_else(|| report::missing(topic))?;
         if !entry.graph.can_wait {
             return Err(report::not_finalized());
         }
+        let report = Report { access: self, entry: &entry };
+        report.check_committed(uncommitted)?;
         if entry.graph.halt.is_none() {
-            requests::await_transactions(&self.node, &entry.graph).await;
+            requests::await_transactions(&self.node, &self.wait_permits(), &entry.graph).await;
         }
         let now = self.node.freshness.now();
         let need = Need { arrival: now, max_staleness: Duration::ZERO, after: now.number };
-        self.await_outcome(topic, need, skips_errors).await.ok_or_else(|| report::missing(topic))?
+        let verdict = self.await_outcome(topic, need, skips_errors).await;
+        let mut warnings = verdict.ok_or_else(|| report::missing(topic))??;
+        warnings.extend(report.orphan());
+        Ok(warnings)
     }
 
     /// The outputs of all statements that the caller may read. Of a statement that writes a table, only that.
@@ -229,16 +244,42 @@ impl Access {
         may_read.then(|| self.node.freshness.entry(&self.node.metadata.image(), topic))?
     }
 
+    fn wait_permits(&self) -> Pool {
+        self.portion(&self.node.freshness.permits)
+    }
+
     async fn await_topic(
         &self,
         topic: &str,
-        Tolerance { max_staleness, skips_errors }: Tolerance,
+        tolerance: Tolerance,
+        uncommitted: &[TopicId],
         arrival: Moment,
     ) -> Result<Vec<String>, SqlError> {
         let Some(entry) = self.readable_entry(topic) else { return Ok(Vec::new()) };
         let report = Report { access: self, entry: &entry };
-        let Some(max_staleness) = max_staleness else { return Ok(report.unchecked()) };
-        let Graph { topics, statements, is_view, halt, can_wait } = &entry.graph;
+        let mut warnings = match tolerance.max_staleness {
+            None => report.unchecked(),
+            Some(max_staleness) => {
+                if entry.graph.is_view {
+                    report.check_committed(uncommitted)?;
+                }
+                let need = Need { arrival, max_staleness, after: 0 };
+                self.await_entry(&entry, need, tolerance.skips_errors).await?
+            }
+        };
+        warnings.extend(report.orphan());
+        Ok(warnings)
+    }
+
+    /// Waits for the caller's commits, and then for the statements, until the time limit of a read.
+    async fn await_entry(
+        &self,
+        entry: &Entry,
+        need: Need,
+        skips_errors: bool,
+    ) -> Result<Vec<String>, SqlError> {
+        let (report, arrival) = (Report { access: self, entry }, need.arrival);
+        let Graph { topics, statements, is_view, halt, can_wait, .. } = &entry.graph;
         let (own, inputs) = topics.split_at(1);
         let mut deadline = arrival.at + VIEW_WAIT_MAX;
         if *can_wait && self.await_own_commits(own, deadline).await.is_none() {
@@ -256,8 +297,7 @@ impl Access {
         let Some(after) = self.await_own_commits(inputs, deadline).await else {
             return report.behind(Some(entry.lag().unwrap_or(Lag::OwnCommit)));
         };
-        let outcome =
-            self.await_outcome(topic, Need { arrival, max_staleness, after }, skips_errors);
+        let outcome = self.await_outcome(&entry.topic, Need { after, ..need }, skips_errors);
         match timeout_at(deadline, outcome).await {
             // If the topic was deleted, the read reports that.
             Ok(verdict) => verdict.unwrap_or(Ok(Vec::new())),
@@ -273,12 +313,28 @@ impl Access {
         let Unconfirmed { ends, committed_at, confirmed } =
             state.lock().commits.unconfirmed(user, topics.iter().map(|(id, _)| *id));
         let Some(committed_at) = committed_at else { return Some(confirmed) };
-        let stable = Box::pin(requests::await_stable(&self.node, ends.clone(), committed_at));
+        let permits = self.wait_permits();
+        let stable =
+            Box::pin(requests::await_stable(&self.node, &permits, ends.clone(), committed_at));
         timeout_at(deadline, stable).await.ok()?;
         let mut state = state.lock();
         let now = state.now().number;
         state.commits.confirm(user, &ends, now);
         Some(now)
+    }
+
+    /// Returns an outcome that meets the need, if there is one. Starts a wait if one is needed, or will soon
+    /// be.
+    fn request_wait(&self, entry: &Arc<Entry>, need: Need) -> Option<(Moment, Arc<Outcome>)> {
+        let freshness = &self.node.freshness;
+        let mut state = freshness.state.lock();
+        let (known, starts) = entry.waits.lock().request(need, state.now());
+        if starts {
+            let permits = self.wait_permits();
+            state.starting.push(Running { entry: entry.clone(), permits, outcome: None });
+            freshness.started.notify_one();
+        }
+        known
     }
 
     /// Waits for an outcome that meets the need, and returns what it means for the reader. `None` if the
@@ -300,13 +356,19 @@ impl Access {
                 return Some(Ok(Vec::new()));
             }
             let mut ended = entry.ended.subscribe();
-            let Some((began, outcome)) = freshness.request(&entry, need) else {
+            let Some((began, outcome)) = self.request_wait(&entry, need) else {
                 ended.changed().await.expect("the entry has the sender");
                 continue;
             };
-            let verdict = report.verdict(&outcome, skips_errors);
-            if verdict.is_ok() && outcome.is_ok() || began.number > need.arrival.number {
-                return Some(verdict);
+            let is_new = began.number > need.arrival.number;
+            match &*outcome {
+                Ok(all) => match report.first_error(all, skips_errors) {
+                    None => return Some(Ok(all.iter().map(|it| report.skipped(it)).collect())),
+                    Some(it) if is_new => return Some(Err(Box::pin(report.failed(it)).await)),
+                    Some(_) => {}
+                },
+                Err(halt) if is_new => return Some(report.halted(halt)),
+                Err(_) => {}
             }
             // The cause may have been removed just before this read.
             need.after = need.arrival.number;

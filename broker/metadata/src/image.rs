@@ -25,7 +25,7 @@ use crate::quotas::Quotas;
 use crate::restore::{Phase, Restore};
 use crate::security::acl::AclRules;
 use crate::security::credentials::{Secret, User};
-use crate::statements::{self, Statements};
+use crate::statements::Statements;
 use crate::store_keys::StoreKeys;
 use crate::views::Views;
 use crate::workers::{self, Workers};
@@ -303,6 +303,8 @@ pub struct MetadataImage {
     pub(super) floors: Arc<BTreeMap<TopicId, u16>>,
     /// See [`Self::is_created_table`].
     pub(super) created_tables: Arc<BTreeSet<TopicId>>,
+    /// See [`Self::is_orphaned_table`].
+    pub(super) orphaned_tables: Arc<BTreeSet<TopicId>>,
     topics: ShardedMap<TopicName, Arc<TopicImage>>,
     ids: ShardedMap<TopicId, TopicName>,
     /// Topics with `.` or `_` in their names, by the name with `_` for both.
@@ -349,6 +351,7 @@ impl Default for MetadataImage {
             unknown_ids: Arc::default(),
             floors: Arc::default(),
             created_tables: Arc::default(),
+            orphaned_tables: Arc::default(),
             topics: ShardedMap::default(),
             ids: ShardedMap::default(),
             folded: ShardedMap::default(),
@@ -521,11 +524,12 @@ impl MetadataImage {
             MetadataRecord::Acls { removed, added } => self.change_acls(&removed, added),
             MetadataRecord::Quota { entity, values } => self.set_quotas(entity, values),
             MetadataRecord::Statement { name, state } => {
-                statements::apply(&mut self.statements, name, state.map(|state| *state));
+                self.set_statement(name, state.map(|it| *it))
             }
             MetadataRecord::View { id, state } => self.set_view(id, *state)?,
             MetadataRecord::ViewsDropped(dropped) => self.drop_views(&dropped),
             MetadataRecord::TableCreated { id } => self.set_created_table(id)?,
+            MetadataRecord::TableOrphaned { id } => self.set_orphaned_table(id)?,
             MetadataRecord::Worker { name, state } => {
                 workers::apply(&mut self.workers, name, state);
             }

@@ -162,6 +162,8 @@ pub enum MetadataRecord {
     ViewsDropped(DroppedViews),
     /// Follows the creation of a topic that [`DROP TABLE` deletes](super::MetadataImage::is_created_table).
     TableCreated { id: TopicId },
+    /// In a snapshot: an [orphaned table](super::MetadataImage::is_orphaned_table).
+    TableOrphaned { id: TopicId },
     /// The complete state of a worker. Without one, it is deleted.
     Worker { name: String, state: Option<Worker> },
     /// The complete state of a restore. Without one, the restore is finished.
@@ -329,6 +331,7 @@ impl MetadataRecord {
             | Self::View { id: _, state: _ }
             | Self::ViewsDropped(_)
             | Self::TableCreated { id: _ }
+            | Self::TableOrphaned { id: _ }
             | Self::StoreKeys(_) => ClusterVersion::V7,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };

@@ -25,7 +25,7 @@ impl MetadataImage {
         let others = others + self.audit.len() + self.quotas.len();
         let others = others + self.purging.len() + self.restart_epochs.len() + self.floors.len();
         let others = others + self.suspects.len() + self.views.all().len();
-        let others = others + self.created_tables.len();
+        let others = others + self.created_tables.len() + self.orphaned_tables.len();
         let partitions = self.topics().flat_map(|topic| &topic.partitions);
         let bounds = partitions.filter(|partition| partition.extra_billions > 0).count();
         self.topic_count() + bounds + self.statements.len() + self.workers.len() + others

@@ -97,7 +97,8 @@ impl Client {
         let lookup = prepared.lookup.lock().clone().filter(|_| prepared.dialect == Some(dialect));
         let mut must_scan = None;
         if let Some(lookup) = lookup {
-            match lookup.execute(&self.access, &self.quota, &arguments, options.tolerance).await {
+            let (access, Options { tolerance, uncommitted, .. }) = (&self.access, options);
+            match lookup.execute(access, &self.quota, &arguments, *tolerance, uncommitted).await {
                 Some(Reused::Done(lines, memory)) => {
                     return Ok(Response {
                         ready: lines.into_iter(),

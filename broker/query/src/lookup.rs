@@ -12,7 +12,7 @@ use vltava_base::limits::quotas::ClientQuota;
 use vltava_base::resources::{Reservation, Use};
 use vltava_metadata::image::TopicImage;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{TopicName, TopicPartition};
+use vltava_protocol::ids::{TopicId, TopicName, TopicPartition};
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Record};
 use vltava_sql::response::{Line, Summary};
 use vltava_sql::run::{Lookup, Row, Run, RunError};
@@ -78,6 +78,7 @@ impl Reusable {
         quota: &ClientQuota,
         arguments: &[Argument],
         tolerance: Tolerance,
+        uncommitted: &[TopicId],
     ) -> Option<Reused> {
         if !self.is_current(access) {
             return None;
@@ -85,7 +86,7 @@ impl Reusable {
         let lookup = &self.lookup;
         let topic = &self.lookup.topic;
         let LookupKeys { exact, prefixes } = lookup.keys(arguments)?;
-        let warnings = match access.await_fresh(&[topic], tolerance).await {
+        let warnings = match access.await_fresh(&[topic], tolerance, uncommitted).await {
             Ok(warnings) => warnings,
             Err(error) => return Some(Reused::Failed(error)),
         };

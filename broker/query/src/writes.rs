@@ -37,6 +37,14 @@ impl Writes {
         self.statements.is_empty()
     }
 
+    /// The topics that it writes.
+    pub fn topics(&self) -> Vec<TopicId> {
+        let mut topics: Vec<_> = self.statements.iter().map(|staged| staged.topic).collect();
+        topics.sort_unstable();
+        topics.dedup();
+        topics
+    }
+
     /// Rolls back to an earlier [length](Self::len).
     pub fn truncate(&mut self, len: usize) {
         for staged in self.statements.drain(len.min(self.statements.len())..) {

@@ -104,7 +104,7 @@ pub enum SqlState {
 
 impl SqlState {
     /// The SQLSTATE of a failing row. Its reason comes from the header of a record, which has no code.
-    pub(crate) fn of_failure(reason: &str) -> Self {
+    pub fn of_failure(reason: &str) -> Self {
         const CAUSES: [(&str, SqlState); 9] = [
             ("division by zero", SqlState::DivisionByZero),
             ("the number is out of range", SqlState::NumericValueOutOfRange),

@@ -23,9 +23,11 @@ use super::round::{Failing, Group, Lag, Layout, Outcome, Round, Step, Task};
 use super::{Entry, Running};
 use crate::{Access, Node};
 
-/// The first time for which tasks hold a request. Their response says why a read is still waiting.
-/// It doubles, because a task that is asked again also waits for its newer outputs.
-const TASK_HOLD_MIN: Duration = Duration::from_millis(400);
+/// The first time for which tasks hold a request. Their response says why a read still waits, so it must come
+/// within the time limit of that read. It is not shorter, and it doubles, because a task that is asked again
+/// also waits for its newer outputs.
+const PIPELINE_HOLD_MIN: Duration = Duration::from_millis(400);
+const VIEW_HOLD_MIN: Duration = Duration::from_secs(4);
 /// An interim state can fail, so a wait that finds new failing rows in a view is repeated for this long.
 const REPEATED_MAX: Duration = Duration::from_secs(1);
 const REPEAT_PAUSE: Duration = Duration::from_millis(10);
@@ -64,14 +66,15 @@ impl Access {
         if graph.halt.is_some() {
             return Ok(false);
         }
-        requests::await_transactions(&self.node, &graph).await;
+        requests::await_transactions(&self.node, &self.wait_permits(), &graph).await;
         let (waits, lag, ended) = Default::default();
         let entry = Entry { topic: TopicName::new(&fence.name), graph, waits, lag, ended };
-        let outcome = wait(&self.node, &entry).await;
-        if outcome.is_err() {
-            return Ok(false);
+        let Ok(all) = wait(&self.node, &entry).await else { return Ok(false) };
+        let report = Report { access: self, entry: &entry };
+        match report.first_error(&all, false) {
+            Some(failing) => Err(report.failed(failing).await),
+            None => Ok(true),
         }
-        Report { access: self, entry: &entry }.verdict(&outcome, false).map(|_| true)
     }
 }
 
@@ -91,7 +94,11 @@ async fn run(node: &Arc<Node>, reports: &Reports, mut running: Running) {
             }
         }
     };
+    let permits = running.permits.clone();
     let outcome = async {
+        *entry.lag.lock() = Some(Lag::Queued);
+        let _permit = permits.acquire(1).await;
+        *entry.lag.lock() = None;
         if entry.graph.can_wait {
             wait(node, entry).await
         } else {
@@ -198,7 +205,8 @@ async fn complete(
     lag: &Mutex<Option<Lag>>,
 ) -> Option<Outcome> {
     let mut attempts = requests::attempts(node);
-    let mut hold = TASK_HOLD_MIN;
+    let hold_min = if graph.is_view { VIEW_HOLD_MIN } else { PIPELINE_HOLD_MIN };
+    let mut hold = hold_min;
     loop {
         let sent_at = Instant::now();
         let topics: Vec<_> = match round.step() {
@@ -210,7 +218,7 @@ async fn complete(
                     round.on_end(*partition, it.offset);
                 }
                 if found.len() == partitions.len() {
-                    hold = TASK_HOLD_MIN;
+                    hold = hold_min;
                     continue;
                 }
                 partitions.iter().map(|(topic, _)| *topic).collect()

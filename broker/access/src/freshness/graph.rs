@@ -1,11 +1,14 @@
 //! Finds the statements whose results reach a topic, from the metadata alone.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::{Arc, Weak};
 
+use vltava_metadata::config::layers::Overrides;
+use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::image::TopicImage;
-use vltava_metadata::statements::{Fence, Phase, Statement, base_name};
+use vltava_metadata::statements::{Fence, Phase, Statement, Statements, base_name};
 use vltava_metadata::{ClusterVersion, MetadataImage};
-use vltava_protocol::ids::TopicId;
+use vltava_protocol::ids::{Offset, TopicId, TopicName};
 
 /// Everything in the metadata on which the freshness of a topic depends.
 #[derive(PartialEq, Eq, Debug, Default)]
@@ -17,6 +20,8 @@ pub(super) struct Graph {
     /// Whether the topic is a materialized view.
     pub(super) is_view: bool,
     pub(super) halt: Option<Halt>,
+    /// One of the topics that no statement writes any more, because its pipeline was dropped.
+    pub(super) orphan: Option<TopicName>,
     /// Whether all nodes know the requests of a wait, as they do from cluster version 7 on.
     pub(super) can_wait: bool,
 }
@@ -65,6 +70,11 @@ impl Graph {
         search.graph.is_view = image.materialized_view(&topic.name).is_some();
         search.add_topic(topic);
         search.add_statements(search.writers_of(&topic.name));
+        let mut orphans = search.graph.topics.iter().filter(|(id, _)| image.is_orphaned_table(*id));
+        search.graph.orphan = orphans.find_map(|(id, _)| {
+            let name = &image.topic_by_id(*id)?.name;
+            search.writers_of(name).is_empty().then(|| name.clone())
+        });
         search.finish()
     }
 
@@ -73,6 +83,50 @@ impl Graph {
         let mut search = Search::new(image);
         search.add_statements(vec![(name, statement)]);
         search.finish()
+    }
+}
+
+/// The parts of an image from which a graph was made. They keep their addresses while they are unchanged, so
+/// most changes of the metadata need no new search.
+#[derive(Debug)]
+pub(super) struct Basis {
+    pub(super) applied: Offset,
+    version: ClusterVersion,
+    statements: Weak<Statements>,
+    /// These say which pipelines are paused.
+    configs: Weak<BTreeMap<(ResourceKind, String), Overrides>>,
+    topics: Vec<(TopicId, Weak<TopicImage>)>,
+}
+
+impl Basis {
+    pub(super) fn of(image: &MetadataImage, graph: &Graph) -> Self {
+        let topics = graph.topics.iter().filter_map(|(id, _)| image.topic_by_id(*id));
+        Self {
+            applied: image.applied,
+            version: image.version,
+            statements: Arc::downgrade(&image.statements),
+            configs: Arc::downgrade(&image.resource_configs),
+            topics: topics.map(|topic| (topic.id, Arc::downgrade(topic))).collect(),
+        }
+    }
+
+    /// Moves on to a newer image, unless that may have another graph. Returns whether the graph is current.
+    pub(super) fn advance(&mut self, image: &MetadataImage, graph: &Graph) -> bool {
+        let is_same = |(id, known): &(TopicId, Weak<TopicImage>)| {
+            image.topic_by_id(*id).map(Arc::as_ptr) == Some(known.as_ptr())
+        };
+        // A halt can also end because a missing topic is created, or a restore is finished.
+        if self.applied < image.applied
+            && graph.halt.is_none()
+            && !image.is_restoring()
+            && self.version == image.version
+            && self.statements.as_ptr() == Arc::as_ptr(&image.statements)
+            && self.configs.as_ptr() == Arc::as_ptr(&image.resource_configs)
+            && self.topics.iter().all(is_same)
+        {
+            self.applied = image.applied;
+        }
+        self.applied >= image.applied
     }
 }
 

@@ -4,19 +4,28 @@
 //! its reader may know nothing of the statements and topics before it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::timeout;
+use vltava_client::StartOffset;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::Statement;
+use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
+use vltava_protocol::record::Codec;
+use vltava_protocol::record::batch::split_batches;
 use vltava_sql::{Span, SqlError, SqlState};
+use vltava_streams::REASON_HEADER;
 
 use super::Entry;
 use super::graph::{Cause, Halt};
-use super::round::{Failing, Lag, Outcome};
+use super::round::{Failing, Lag};
 use crate::Access;
 use crate::visible::shows_records;
 
 const READ_ANYWAY: &str = "to read what is there, run SET vltava.max_staleness = 'any'";
 const OWN_COMMIT: &str = "an open transaction or a missing leader holds back your last write";
+/// How long an error waits for the reason of a failing row.
+const REASON_WAIT_MAX: Duration = Duration::from_secs(2);
 
 type Verdict = Result<Vec<String>, SqlError>;
 
@@ -27,18 +36,61 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// What a wait has found.
-    pub(super) fn verdict(&self, outcome: &Outcome, skips_errors: bool) -> Verdict {
-        let all = match outcome {
-            Ok(all) => all,
-            Err(halt) => return self.halted(halt),
-        };
-        let is_strict = self.entry.graph.is_view && !skips_errors;
-        let Some(failing) = all.iter().find(|it| is_strict && !it.is_skipped) else {
-            return Ok(all.iter().map(|it| self.incomplete(it)).collect());
-        };
+    /// The failing rows that make the read fail, if any of them do.
+    pub(super) fn first_error<'f>(
+        &self,
+        all: &'f [Failing],
+        skips_errors: bool,
+    ) -> Option<&'f Failing> {
+        all.iter().find(|it| self.entry.graph.is_view && !skips_errors && !it.is_skipped)
+    }
+
+    /// The warning for failing rows.
+    pub(super) fn skipped(&self, failing: &Failing) -> String {
+        let errors = self.errors_topic(failing.statement);
+        let errors = errors.map(|it| format!("; the topic {it} has the reasons"));
+        self.incomplete(failing) + &errors.unwrap_or_default()
+    }
+
+    /// The error for failing rows. It has the reason and the SQLSTATE of the last failure, if the reader may
+    /// read the topic for errors.
+    pub(super) async fn failed(&self, failing: &Failing) -> SqlError {
+        let message = self.incomplete(failing);
         let help = "to leave out such rows, run SET vltava.on_error = 'skip'";
-        Err(error(SqlState::DataException, self.incomplete(failing), help))
+        let Some(errors) = self.errors_topic(failing.statement) else {
+            return error(SqlState::DataException, message, help);
+        };
+        let help = format!("the topic {errors} has the reasons; {help}");
+        let Ok(Some(reason)) = timeout(REASON_WAIT_MAX, self.last_reason(&errors)).await else {
+            return error(SqlState::DataException, message, &help);
+        };
+        let state = SqlState::of_failure(&reason);
+        error(state, format!("{message}; the last failure was: {reason}"), &help)
+    }
+
+    /// Fails if the topic depends on one to which the reader's open transaction has written.
+    pub(super) fn check_committed(&self, uncommitted: &[TopicId]) -> Result<(), SqlError> {
+        let Entry { topic, graph, .. } = self.entry;
+        if !uncommitted.iter().any(|written| graph.topics.iter().any(|(id, _)| id == written)) {
+            return Ok(());
+        }
+        let message = format!("{topic} cannot have the uncommitted writes of this transaction");
+        let help = "run COMMIT first; the statements of one query string also share a transaction";
+        Err(error(SqlState::ActiveSqlTransaction, message, help))
+    }
+
+    /// The warning if the pipeline of the topic, or of a topic before it, was dropped. A view over such a
+    /// table still equals its query, so it only warns too.
+    pub(super) fn orphan(&self) -> Option<String> {
+        let (topic, orphan) = (&self.entry.topic, self.entry.graph.orphan.as_ref()?);
+        let cause = if self.access.metadata().visible_topic(orphan).is_some() {
+            format!(
+                "the pipeline that wrote {orphan} was dropped; a new declaration ends this warning"
+            )
+        } else {
+            "a pipeline on which it depends was dropped".to_owned()
+        };
+        Some(format!("{topic} may not be up to date: {cause}"))
     }
 
     pub(super) fn halted(&self, halt: &Halt) -> Verdict {
@@ -58,6 +110,7 @@ impl Report<'_> {
     pub(super) fn behind(&self, lag: Option<Lag>) -> Verdict {
         let cause = match lag {
             None => "its tasks have not responded".to_owned(),
+            Some(Lag::Queued) => "too many other reads are waiting on this node".to_owned(),
             Some(Lag::OwnCommit) => OWN_COMMIT.to_owned(),
             Some(Lag::NoLeader(at)) => format!("an input of {} is unavailable", self.subject(at)),
             Some(Lag::Starting(at)) => format!("a task of {} is not running", self.subject(at)),
@@ -118,16 +171,38 @@ impl Report<'_> {
     }
 
     fn incomplete(&self, Failing { statement, rows, .. }: &Failing) -> String {
-        let subject = self.subject(*statement);
-        let errors = self.visible(*statement).and_then(|statement| {
-            let uses = &statement.uses;
-            let mut others = uses.writes.iter().filter(|it| uses.table.as_ref() != Some(*it));
-            let only = others.next().filter(|_| others.next().is_none())?;
-            Some(format!("; the topic {only} has the reasons"))
-        });
-        let rows = plural(*rows, "failing row");
-        let errors = errors.unwrap_or_default();
-        format!("{} is incomplete: {subject} has {rows}{errors}", self.entry.topic)
+        let (subject, rows) = (self.subject(*statement), plural(*rows, "failing row"));
+        format!("{} is incomplete: {subject} has {rows}", self.entry.topic)
+    }
+
+    /// The topic for errors of a statement, if that is its only other output, and the reader may see it.
+    fn errors_topic(&self, statement: usize) -> Option<String> {
+        let statement = self.visible(statement)?;
+        let uses = &statement.uses;
+        let mut others = uses.writes.iter().filter(|it| uses.table.as_ref() != Some(*it));
+        others.next().filter(|_| others.next().is_none()).cloned()
+    }
+
+    /// The reason in the newest record of a topic for errors, which is created with one partition.
+    async fn last_reason(&self, errors: &str) -> Option<String> {
+        let may_read = self.access.metadata().may(Operation::Read, Resource::Topic(errors.into()));
+        if !(may_read && shows_records(self.access)) {
+            return None;
+        }
+        let (topic, index) = (self.access.topic(Operation::Read, errors).ok()?, PartitionIndex(0));
+        let end = topic.find_offset(index, None).await.ok()?.offset;
+        let last = StartOffset::At((end > Offset::ZERO).then(|| end.previous())?);
+        let read = topic.read(index, last, REASON_WAIT_MAX).await.ok()?;
+        let (header, batch) = split_batches(read.batches.first()?).next()?.ok()?;
+        // Tasks do not compress, and the batch of another producer could take long to inflate.
+        if header.attributes.codec() != Some(Codec::None) {
+            return None;
+        }
+        let mut unused = Vec::new();
+        let record = header.records(&batch, &mut unused).ok()?.map_while(Result::ok).last()?;
+        // The headers of the failed record come first.
+        let reasons = record.headers.iter().filter(|it| it.key == REASON_HEADER.as_bytes());
+        Some(String::from_utf8_lossy(reasons.last()?.value?).into_owned())
     }
 
     fn name(&self, statement: usize) -> &str {

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
+use vltava_base::resources::Pool;
 use vltava_metadata::security::Operation;
 use vltava_metadata::statements::Fence;
 use vltava_node::partition::Waiter;
@@ -187,11 +188,18 @@ pub(super) async fn find_stable(
 
 /// Waits until the last stable offsets have reached `ends`, which were committed by `committed_at`, or their
 /// topics are deleted. Cancel-safe.
-pub(super) async fn await_stable(node: &Arc<Node>, mut ends: Vec<End>, committed_at: Instant) {
+pub(super) async fn await_stable(
+    node: &Arc<Node>,
+    permits: &Pool,
+    mut ends: Vec<End>,
+    committed_at: Instant,
+) {
     let mut attempts = attempts(node);
     loop {
+        let permit = permits.acquire(1).await;
         let may_be_lost = committed_at.elapsed() > DEPOSED_MAX;
         let found = find_stable(node, &ends).await;
+        drop(permit);
         ends.retain(|(partition, end)| {
             let has_passed = found.get(partition).is_some_and(|it| {
                 it.offset >= *end || may_be_lost && it.offset == it.high_watermark
@@ -206,7 +214,7 @@ pub(super) async fn await_stable(node: &Arc<Node>, mut ends: Vec<End>, committed
 }
 
 /// Waits until the transactions that are now open in the topics of a graph have ended. Cancel-safe.
-pub(super) async fn await_transactions(node: &Arc<Node>, graph: &Graph) {
+pub(super) async fn await_transactions(node: &Arc<Node>, permits: &Pool, graph: &Graph) {
     let mut attempts = attempts(node);
     let mut unknown: Vec<End> = Vec::new();
     for (topic, count) in &graph.topics {
@@ -220,7 +228,7 @@ pub(super) async fn await_transactions(node: &Arc<Node>, graph: &Graph) {
         unknown
             .retain(|(partition, _)| !found.contains_key(partition) && exists(node, partition.0));
         if unknown.is_empty() {
-            return await_stable(node, held, Instant::now()).await;
+            return await_stable(node, permits, held, Instant::now()).await;
         }
         attempts.retry_read().await;
     }

@@ -29,6 +29,8 @@ pub(super) struct Failing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Lag {
     OwnCommit,
+    /// Its wait has no permit yet.
+    Queued,
     /// The leader of an input does not respond.
     NoLeader(usize),
     /// A task runs on no node yet.

@@ -91,6 +91,8 @@ fixed_pools! {
     SqlThreads: 64, 16, 4;
     /// The open transactions of SQL. This also bounds the node's transactional ids and producer ids.
     SqlTransactions: 64, 16, 0;
+    /// The waits for fresh results. Each has at most one request to each other node.
+    FreshWaits: 256, 64, 16;
 
     /// The threads that fill indexes. The owners of the topics take turns.
     IndexSteps: 4, 2, 0;
@@ -130,6 +132,10 @@ const _: () = {
 const _: () = assert!(FixedPool::SqlQueries.outlasts_two_users());
 const _: () = assert!(FixedPool::SqlStreams.outlasts_two_users());
 const _: () = assert!(FixedPool::SqlThreads.outlasts_two_users());
+const _: () = assert!(FixedPool::FreshWaits.outlasts_two_users());
+// Lookups and commits share their connections with those waits.
+const _: () =
+    assert!(2 * FixedPool::FreshWaits.limits(1).total <= FixedPool::PeerReads.limits(1).total);
 // The queries of a user do not block its other statements.
 const QUERIES_PER_USER: usize =
     FixedPool::SqlQueries.limits(1).per_user + FixedPool::SqlStreams.limits(1).per_user;

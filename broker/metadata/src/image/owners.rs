@@ -105,6 +105,7 @@ impl MetadataImage {
             Arc::make_mut(&mut self.floors).remove(&id);
         }
         self.forget_created_table(id);
+        self.forget_orphaned_table(id);
         self.remove_topic(id)
     }
 

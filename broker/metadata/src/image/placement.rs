@@ -63,6 +63,9 @@ impl MetadataImage {
         if !config.contains_key(TABLE) {
             self.forget_created_table(id);
         }
+        if config.get(TABLE) != before.config.get(TABLE) {
+            self.forget_orphaned_table(id);
+        }
         let was_tiered = before.was_tiered || is_tiered(&config);
         self.tiered_topics += usize::from(was_tiered && !before.was_tiered);
         let topic =

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use vltava_protocol::ids::TopicId;
 
 use super::{Contradiction, MetadataImage};
+use crate::ClusterVersion;
 use crate::records::MetadataRecord;
-use crate::statements::{Phase, Statement};
+use crate::statements::{self, Phase, Statement, base_name};
 use crate::views::{Dependent, DroppedViews, ERRORS_SUFFIX, RelationId, View, ViewCopy};
 
 impl MetadataImage {
@@ -27,6 +28,12 @@ impl MetadataImage {
     /// Whether `CREATE TABLE` of dialect 3 has created a topic, which has had a declaration ever since.
     pub fn is_created_table(&self, id: TopicId) -> bool {
         self.created_tables.contains(&id)
+    }
+
+    /// Whether a pipeline that has written this table was dropped, and the table has kept its declaration, or
+    /// the lack of one, ever since. Another pipeline may write it by now. Since cluster version 7.
+    pub fn is_orphaned_table(&self, id: TopicId) -> bool {
+        self.orphaned_tables.contains(&id)
     }
 
     /// The current name of a plain view or of a topic.
@@ -62,11 +69,36 @@ impl MetadataImage {
     /// The records of a snapshot. They must follow those of the topics.
     pub(crate) fn relation_records(&self) -> impl Iterator<Item = MetadataRecord> {
         let tables = self.created_tables.iter().map(|id| MetadataRecord::TableCreated { id: *id });
-        tables.chain(
+        let orphans =
+            self.orphaned_tables.iter().map(|id| MetadataRecord::TableOrphaned { id: *id });
+        tables.chain(orphans).chain(
             self.views
                 .all()
                 .map(|(id, view)| MetadataRecord::View { id, state: Box::new(View::clone(view)) }),
         )
+    }
+
+    /// Adds, changes or removes a statement. A removed pipeline leaves an orphaned table.
+    pub(super) fn set_statement(&mut self, name: String, state: Option<Statement>) {
+        let is_drop =
+            state.is_none() && base_name(&name) == name && self.version >= ClusterVersion::V7;
+        let dropped = self.statements.get(&name).filter(|it| is_drop && !it.uses.is_view);
+        if let Some(id) = dropped.and_then(|it| Some(self.topic(it.uses.table.as_ref()?)?.id)) {
+            Arc::make_mut(&mut self.orphaned_tables).insert(id);
+        }
+        statements::apply(&mut self.statements, name, state);
+    }
+
+    pub(super) fn set_orphaned_table(&mut self, id: TopicId) -> Result<(), Contradiction> {
+        self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
+        Arc::make_mut(&mut self.orphaned_tables).insert(id);
+        Ok(())
+    }
+
+    pub(super) fn forget_orphaned_table(&mut self, id: TopicId) {
+        if self.is_orphaned_table(id) {
+            Arc::make_mut(&mut self.orphaned_tables).remove(&id);
+        }
     }
 
     /// Adds or changes a plain view. An unchanged one keeps its `Arc`, so that it does not look changed.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use vltava_base::resources::Reservation;
-use vltava_query::{Prepared, Response};
+use vltava_query::{Options, Prepared, Response};
 use vltava_sql::ast::Statement;
 use vltava_sql::response::Line;
 use vltava_sql::{Argument, Span, SqlError, SqlState};
@@ -137,7 +137,8 @@ impl Session {
         if !self.transaction.writes.is_empty() {
             self.warn("this statement does not see the uncommitted writes of its transaction");
         }
-        let options = self.settings.options();
+        let uncommitted = self.transaction.writes.topics();
+        let options = Options { uncommitted, ..self.settings.options() };
         let work = Box::pin(self.client.execute(prepared, arguments, &options));
         Ok(wait(&mut self.connection, self.deadline, work).await??)
     }

@@ -175,6 +175,7 @@ impl Settings {
                 max_staleness: max_staleness.expect("it was checked when it was set"),
                 skips_errors: self.get("vltava.on_error") == "skip",
             },
+            uncommitted: Vec::new(),
             settings: Arc::clone(&self.values.current),
             confirmed: (!token.is_empty())
                 .then(|| Confirmation { statement: 0, token: token.to_owned() }),

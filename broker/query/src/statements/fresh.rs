@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use vltava_access::freshness::Tolerance;
 use vltava_findings::text::excerpt;
+use vltava_protocol::ids::TopicId;
 use vltava_sql::ast::{Assignment, SessionStatement, Statement, TableName};
 use vltava_sql::response::Line;
 use vltava_sql::{Plan, Span, SqlError, SqlState};
@@ -16,14 +17,19 @@ const MAX_STALENESS: &str = "vltava.max_staleness";
 const ON_ERROR: &str = "vltava.on_error";
 const DIALECT: &str = "vltava.dialect";
 
-impl Runner<'_> {
+impl<'a> Runner<'a> {
     /// Waits until the topics of a plan are fresh enough. The caller must not have a query permit yet.
     pub(super) fn await_fresh(&mut self, plan: &Plan) -> Result<(), Stop> {
         let topics = plan.reads.iter().map(|input| input.topic.as_str());
         let topics: Vec<_> = topics.filter(|topic| !self.topics.is_computed(topic)).collect();
-        let wait = self.session.access().await_fresh(&topics, self.tolerance);
+        let wait = self.session.access().await_fresh(&topics, self.tolerance, self.uncommitted());
         let warnings = self.session.wait(wait)??;
         warnings.into_iter().try_for_each(|it| self.session.send_owned(Line::Warning(it)))
+    }
+
+    /// The topics that the client's open transaction has written.
+    fn uncommitted(&self) -> &'a [TopicId] {
+        self.execution.map(|it| it.options.uncommitted.as_slice()).unwrap_or_default()
     }
 
     /// Runs `FLUSH`.
@@ -35,7 +41,8 @@ impl Runner<'_> {
         for name in names {
             topics.extend(self.topics_behind(name)?);
         }
-        topics.iter().try_for_each(|topic| self.flush_topic(topic))?;
+        let uncommitted = self.uncommitted();
+        topics.iter().try_for_each(|topic| self.flush_topic(topic, uncommitted))?;
         self.confirm("flushed".to_owned())
     }
 
@@ -49,13 +56,29 @@ impl Runner<'_> {
             let error = SqlError::new(name.span, message, "FLUSH waits for any table or view");
             return Err(error.with_state(SqlState::FeatureNotSupported).into());
         }
-        self.flush_topic(&view)?;
+        // Uncommitted writes are no error, because the view gets them at the commit, as in PostgreSQL.
+        self.flush_topic(&view, &[])?;
         self.confirm(format!("materialized view {view} is up to date"))
     }
 
+    /// Waits until a new materialized view has its rows. If that fails, the view is dropped, so the advice
+    /// for its readers would lead nowhere.
+    pub(super) fn await_filled(&mut self, view: &str) -> Result<(), Stop> {
+        let Err(stop) = self.flush_topic(view, &[]) else { return Ok(()) };
+        let Stop::Failed(error) = stop else { return Err(stop) };
+        let help = match error.state {
+            SqlState::ObjectNotInPrerequisiteState => "remove the cause, and try again",
+            SqlState::UndefinedTable | SqlState::InsufficientPrivilege => &error.help,
+            _ => {
+                "correct the rows or the query, or leave such rows out: add WITH (on_error = 'skip')"
+            }
+        };
+        Err(SqlError { help: help.to_owned(), ..error }.into())
+    }
+
     /// Waits for one topic, as `FLUSH` does. It ends with the client's connection.
-    pub(super) fn flush_topic(&mut self, topic: &str) -> Result<(), Stop> {
-        let wait = self.session.access().flush(topic, self.tolerance.skips_errors);
+    fn flush_topic(&mut self, topic: &str, uncommitted: &[TopicId]) -> Result<(), Stop> {
+        let wait = self.session.access().flush(topic, self.tolerance.skips_errors, uncommitted);
         let warnings = self.session.wait(wait)??;
         warnings.into_iter().try_for_each(|it| self.session.send_owned(Line::Warning(it)))
     }

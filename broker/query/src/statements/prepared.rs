@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vltava_access::freshness::Tolerance;
+use vltava_protocol::ids::TopicId;
 use vltava_sql::ast::{self, Name, Statement};
 use vltava_sql::response::{Confirmation, Line, Request, Summary};
 use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span, SqlState};
@@ -37,6 +38,8 @@ pub struct Prepared {
 pub struct Options {
     /// How stale its topics may be, and whether a failing row causes a warning instead of an error.
     pub tolerance: Tolerance,
+    /// The topics that its transaction has written.
+    pub uncommitted: Vec<TopicId>,
     /// The settings of the connection, by their names in lower case.
     pub settings: Arc<BTreeMap<String, String>>,
     /// The consent to what an earlier execution has described with [`Line::Confirm`].

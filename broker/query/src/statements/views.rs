@@ -61,7 +61,7 @@ impl Runner<'_> {
             self.await_switch(fence)?;
         }
         if waits {
-            match self.flush_topic(name) {
+            match self.await_filled(name) {
                 // The switch cannot be undone. The cause is a pause, or a statement before the view.
                 Err(Stop::Failed(error)) if replaces => {
                     self.session.send(&Line::Warning(error.message))?;

@@ -27,6 +27,8 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, view_that_cannot_be_fresh_fails_and_says_why);
     suite.add_with(broker, failing_rows_fail_each_view_that_does_not_skip_them);
     suite.add_with(broker, output_of_a_pipeline_warns_of_all_before_it);
+    suite.add_with(broker, table_of_a_dropped_pipeline_warns_until_it_is_declared);
+    suite.add_with(broker, view_is_not_read_without_the_writes_of_its_transaction);
     suite.add_with(broker, flush_and_own_writes_wait_for_an_open_transaction).takes(2, 30);
     suite.add_with(broker, session_reads_its_row_behind_the_commits_of_others).takes(2, 20);
     suite.add(read_only_warns_before_finalizing).takes(2, 20);
@@ -132,9 +134,21 @@ fn failing_rows_fail_each_view_that_does_not_skip_them(broker: &Broker) -> Teste
          CREATE MATERIALIZED VIEW lax WITH (on_error = 'skip') AS SELECT count(*) AS n FROM ratios;
          INSERT INTO parts VALUES (1, 0), (2, 2)",
     )?;
-    let cause = "is incomplete: the materialized view ratios has 1 failing row; the topic \
-        ratios.errors has the reasons";
-    assert_eq!(failure(&mut owner.client, "SELECT n FROM strict"), format!("22000 strict {cause}"));
+    let count = "is incomplete: the materialized view ratios has 1 failing row";
+    let error = failure(&mut owner.client, "SELECT n FROM strict");
+    let has_reason = error.ends_with("division by zero");
+    assert!(error.starts_with(&format!("22012 strict {count}")) && has_reason, "{error}");
+    let user = new_user(broker)?;
+    Rules::of(broker, &user)?.allow_on(TOPIC, "strict", READ)?;
+    assert_eq!(
+        failure(&mut connect(broker, &user)?, "SELECT n FROM strict"),
+        "22000 strict is incomplete: a statement on which it depends has 1 failing row"
+    );
+    let create = "CREATE MATERIALIZED VIEW inverse AS SELECT id, 1 / n AS q FROM parts";
+    let error = format!("{:?}", owner.client.batch_execute(create).expect_err(create));
+    assert!(error.contains("division by zero") && !error.contains("inverse.errors"), "{error}");
+
+    let cause = format!("{count}; the topic ratios.errors has the reasons");
     assert_eq!(owner.read("SELECT n FROM lax")?, (vec!["1".to_owned()], format!("lax {cause}")));
     let skipping = "SET LOCAL vltava.on_error = 'skip'; SELECT n FROM strict";
     assert_eq!(owner.read(skipping)?, (vec!["1".to_owned()], format!("strict {cause}")));
@@ -186,6 +200,48 @@ fn output_of_a_pipeline_warns_of_all_before_it(broker: &Broker) -> Tested {
         assert!(is_stopped && warning.contains("state_limit"), "{text}: {warning}");
     }
     Ok(())
+}
+
+fn table_of_a_dropped_pipeline_warns_until_it_is_declared(broker: &Broker) -> Tested {
+    let mut owner = Owner::new(broker)?;
+    create_pipelines(&mut owner, "gone", "repartition = true")?;
+    owner.execute("INSERT INTO gone VALUES (2, 2); FLUSH gone_copy; DROP PIPELINE gone_up")?;
+    for table in ["gone_ratios", "gone_copy"] {
+        let (rows, warning) = owner.read(&format!("SELECT ratio FROM {table}"))?;
+        let cause = "may not be up to date: the pipeline that wrote gone_ratios was dropped";
+        assert!(rows == ["3"] && warning.starts_with(&format!("{table} {cause}")), "{warning}");
+    }
+    owner.execute("CREATE OR REPLACE TABLE gone_ratios (id int PRIMARY KEY, ratio numeric)")?;
+    assert_eq!(owner.rows("SELECT ratio FROM gone_copy")?, ["3"]);
+    Ok(())
+}
+
+fn view_is_not_read_without_the_writes_of_its_transaction(broker: &Broker) -> Tested {
+    let mut owner = Owner::new(broker)?;
+    owner.execute(
+        "CREATE TABLE seeds (id int PRIMARY KEY); CREATE TABLE weeds (id int PRIMARY KEY)",
+    )?;
+    let (_, warnings) = owner.read(
+        "INSERT INTO seeds VALUES (1);
+         CREATE MATERIALIZED VIEW sown AS SELECT id FROM seeds; REFRESH MATERIALIZED VIEW sown",
+    )?;
+    assert!(warnings.contains("does not see the uncommitted writes"), "{warnings}");
+    let select = "SELECT id FROM sown";
+    assert_eq!(owner.rows(select)?, ["1"]);
+    for text in [select, "FLUSH sown"] {
+        assert_eq!(
+            failure(&mut owner.client, &format!("INSERT INTO seeds VALUES (2); {text}")),
+            "25001 sown cannot have the uncommitted writes of this transaction"
+        );
+    }
+    assert_eq!(owner.read(&format!("INSERT INTO weeds VALUES (3); {select}"))?.0, ["1"]);
+
+    // The second execution reuses the lookup of the first.
+    let lookup = owner.client.prepare("SELECT id FROM sown WHERE id = $1")?;
+    assert_eq!(owner.client.query(&lookup, &[&1_i32])?.len(), 1);
+    owner.execute("BEGIN; INSERT INTO seeds VALUES (4)")?;
+    assert_eq!(code(owner.client.query(&lookup, &[&4_i32])), "25001");
+    owner.execute("ROLLBACK")
 }
 
 fn read_only_warns_before_finalizing() -> Tested {

@@ -244,7 +244,7 @@ fn failed_or_canceled_create_leaves_nothing(broker: &Broker) -> Tested {
     for (text, expected) in [
         (create("SELECT missing FROM source"), "42703"),
         ("CREATE MATERIALIZED VIEW \"undone!\" AS SELECT id FROM source".to_owned(), "42602"),
-        (create("SELECT id, 1 / id AS q FROM source"), "22000"),
+        (create("SELECT id, 1 / id AS q FROM source"), "22012"),
     ] {
         check_errors(&mut client, &[(&text, expected)]);
         let left = topics(broker, "undone")?;

@@ -148,6 +148,7 @@ impl Merger<'_> {
             Record::Unconfirmed { id }
             | Record::WasTiered { id }
             | Record::Suspects { id, .. }
+            | Record::TableOrphaned { id }
             | Record::TableCreated { id } => target.topic_by_id(id).is_some().then_some(record),
             Record::View { .. } => self.restore.topics.is_none().then_some(record),
             Record::Floor { id, .. } => {
