@@ -12,7 +12,7 @@
 # For clients on other machines, or another port, change -p and set VLTAVA_ADVERTISE_EXTERNAL=HOST:PORT.
 # VLTAVA_ADVERTISE overrides the address on every network.
 # Every key of `vltava settings` can be set like that: -e VLTAVA_NUM_PARTITIONS=4.
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 # Linked statically, so that the image needs no library. Without an explicit target, the flags

@@ -300,7 +300,7 @@ fn view(node: &Arc<Node>) -> View {
             PartitionView {
                 replicas: partition.replicas.iter().map(|(_, node)| *node).collect(),
                 leader: known.leader,
-                in_sync: in_sync.map(|nodes| nodes.to_vec()).unwrap_or_default(),
+                in_sync: in_sync.map_or_default(|nodes| nodes.to_vec()),
                 leads_in: leads.then_some(known.epoch),
             }
         });

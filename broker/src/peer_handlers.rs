@@ -308,7 +308,7 @@ fn describe_pipeline(
         is_known: pipeline.is_some(),
         can_lead: pipeline.as_ref().is_some_and(Pipeline::can_lead),
         active_inputs: pipeline.as_ref().map_or(0, Pipeline::active_inputs),
-        restoring: pipeline.as_ref().map(Pipeline::restoring).unwrap_or_default(),
+        restoring: pipeline.as_ref().map_or_default(Pipeline::restoring),
     })
 }
 

@@ -66,7 +66,7 @@ impl RemoteIndex {
 
     /// The segments that can be read without a download. Clones of an index have the same ones.
     pub fn attached(&self) -> Attached {
-        self.0.as_ref().map(|content| content.attached.clone()).unwrap_or_default()
+        self.0.as_ref().map_or_default(|content| content.attached.clone())
     }
 
     /// The size of all objects.
@@ -105,11 +105,11 @@ impl RemoteIndex {
 
     /// The leader epochs that have offsets in the segments, each with the first one.
     pub(crate) fn epochs(&self) -> &[(LeaderEpoch, Offset)] {
-        self.0.as_ref().map(|content| content.epochs.as_slice()).unwrap_or_default()
+        self.0.as_ref().map_or_default(|content| content.epochs.as_slice())
     }
 
     fn chunks(&self) -> &[Arc<Vec<RemoteSegment>>] {
-        self.0.as_ref().map(|content| content.chunks.as_slice()).unwrap_or_default()
+        self.0.as_ref().map_or_default(|content| content.chunks.as_slice())
     }
 
     fn content_mut(&mut self) -> &mut Content {

@@ -138,6 +138,6 @@ impl PartitionLog {
         let encode = |(as_of, table): (LogIndex, ProducerTable)| {
             table.encode(as_of, self.epoch_at(as_of).expect("a snapshot of this log"))
         };
-        Ok(known.map(encode).unwrap_or_default())
+        Ok(known.map_or_default(encode))
     }
 }

@@ -148,8 +148,8 @@ impl World {
         {
             let State { partitions: all, checker, topics, .. } = &mut *cluster.0.lock();
             for first in &firsts {
-                for partition in 0..partitions as usize {
-                    let at = |topic: &TopicName| topics[topic].1[partition];
+                for partition in 0..partitions {
+                    let at = |topic: &TopicName| topics[topic].1[partition as usize];
                     let inputs = built.read_with(first).iter().map(at).collect();
                     checker.add_task(all, at(&log_of(first)), inputs, program.moves_offsets());
                 }

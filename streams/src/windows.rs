@@ -44,10 +44,10 @@ impl Window {
 
     /// Writes the headers of the window's result to `out`.
     pub(crate) fn write_result(self, is_partial: bool, out: &mut Vec<u8>) -> Headers<'_> {
-        let mut text = SmallVec::<[u8; 64]>::new();
-        text.extend_from_slice(itoa::Buffer::new().format(self.start.0).as_bytes());
+        let mut text = SmallVec::<u8, 64>::new();
+        text.extend_from_slice_copy(itoa::Buffer::new().format(self.start.0).as_bytes());
         text.push(b'/');
-        text.extend_from_slice(itoa::Buffer::new().format(self.end.0).as_bytes());
+        text.extend_from_slice_copy(itoa::Buffer::new().format(self.end.0).as_bytes());
         let header = Header { key: WINDOW_HEADER.as_bytes(), value: Some(&text) };
         let partial = Header { key: PARTIAL_HEADER.as_bytes(), value: Some(b"true") };
         Headers::write(&[header, partial][..=usize::from(is_partial)], out)
@@ -154,7 +154,7 @@ impl TimeWindows {
 
     /// Describes their length and alignment, to distinguish them from other windows.
     pub(crate) fn shape(&self) -> String {
-        let zone = self.zone().map(|zone| format!(" in {}", zone.name)).unwrap_or_default();
+        let zone = self.zone().map_or_default(|zone| format!(" in {}", zone.name));
         let mut shape = format!("{} ms, {:?}{zone}", self.size, self.advance);
         shape.extend(self.first_month.map(|first| format!(" as months from {first}")));
         shape.extend((self.offset != 0).then(|| format!(" shifted by {}", self.offset)));

@@ -1,6 +1,9 @@
 //! The harness for tests with real processes, and the pipelines that those tests run. The simulator is the
 //! crate `vltava-sim`.
 
+// It has no code, but gives this package the features of the whole workspace.
+use vltava_features as _;
+
 pub mod ballast;
 pub mod chaos;
 pub mod embedded;

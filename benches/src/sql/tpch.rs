@@ -62,10 +62,11 @@ impl Table {
         };
         let inserts = rows.iter().map(|row| event(row, row));
         let is_fixed = matches!(name, "region" | "nation");
-        let changes = rows.chunks_exact(CHANGE_PERIOD).filter(|_| !is_fixed).flat_map(|rows| {
-            let (updated, deleted) = (rows[0].as_str(), rows[1].as_str());
-            [event(updated, deleted), Event { value: String::new(), ..event(deleted, deleted) }]
-        });
+        let changes =
+            rows.as_chunks::<CHANGE_PERIOD>().0.iter().filter(|_| !is_fixed).flat_map(|rows| {
+                let (updated, deleted) = (rows[0].as_str(), rows[1].as_str());
+                [event(updated, deleted), Event { value: String::new(), ..event(deleted, deleted) }]
+            });
         let phases = [counted(inserts), counted(changes)];
         Self { name, declaration, phases }
     }

@@ -261,7 +261,7 @@ async fn execute_without_tasks(access: &Access, name: &str, command: Command) ->
         Command::Resume => access.resume_pipeline(name).await?,
         _ => {
             let PipelineStatus { state, reason, .. } = status()?;
-            let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+            let reason = reason.map_or_default(|reason| format!(": {reason}"));
             return Err(ErrorKind::Conflict.because(format!("{name} is {state}{reason}")));
         }
     }

@@ -187,6 +187,6 @@ fn print(record: Match) -> Result<(), CommandError> {
     let Match { topic, partition, offset, time_ms, key, value, transaction } = record;
     let at = time::show(Timestamp(time_ms));
     let (key, value) = (key.unwrap_or_default(), value.unwrap_or_default());
-    let note = transaction.map(|state| format!(" ({state})")).unwrap_or_default();
+    let note = transaction.map_or_default(|state| format!(" ({state})"));
     output::line(&format!("{at} {topic}-{partition}:{offset} {key} {value}{note}"))
 }

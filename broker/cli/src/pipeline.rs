@@ -265,7 +265,7 @@ async fn list(args: &ListArgs) -> Result<(), CommandError> {
 
 /// The state of a pipeline, with the reason if it concerns all tasks.
 fn headline(status: &PipelineStatus) -> String {
-    let reason = status.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+    let reason = status.reason.as_ref().map_or_default(|reason| format!(": {reason}"));
     format!("{} is {}{reason}", status.name, status.state)
 }
 
@@ -488,7 +488,7 @@ fn print_tasks(status: &PipelineStatus) -> Result<(), CommandError> {
         let lags = [task.lag, task.lag_ms].map(|lag| shown_lag(lag, task.is_lag_unknown));
         let remote = if task.remote { " (remote)" } else { "" };
         let broker = task.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
-        let sink = task.sink.as_ref().map(|sink| format!(" to {sink}")).unwrap_or_default();
+        let sink = task.sink.as_ref().map_or_default(|sink| format!(" to {sink}"));
         let source = format!("{}-{}{remote}{sink}", task.topic, task.partition);
         let stopped = task.stopped.clone().unwrap_or_else(|| "-".to_owned());
         let kept = HumanBytes(task.kept_bytes).to_string();

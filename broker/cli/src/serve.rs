@@ -353,7 +353,7 @@ fn configuration(args: &ServeArgs, setup: Option<&Setup>) -> Result<Configured, 
     let Collected { mut settings, ignored } =
         Settings::collect(file, environment, &args.sets).map_err(|error| reject(&error))?;
     let pages = [args.admin.0, args.http.0, args.registry.0];
-    let mut defaults = setup.map(|setup| setup.defaults(args.listen, &pages)).unwrap_or_default();
+    let mut defaults = setup.map_or_default(|setup| setup.defaults(args.listen, &pages));
     if setup.is_some() && args.postgres.0.is_some() {
         defaults.push(("postgres.ssl.enable", "true".to_owned()));
     }

@@ -257,7 +257,7 @@ fn count(app: &Topology) {
         .group_by("by-customer", utf8(), |order, key| key.text(&order.value.get().customer))
         .aggregate("bought", typed::<Customer>(), |customer, order, out| {
             let order = order.value.get();
-            let mut customer = customer.map(Parsed::get).unwrap_or_default();
+            let mut customer = customer.map_or_default(Parsed::get);
             customer.orders += 1;
             customer.items += order.items.len() as i64;
             customer.cents += order.cents();

@@ -79,7 +79,7 @@ pub fn bytes(bytes: u64) -> String {
 /// Turns a log line or an error message into a sentence.
 pub fn sentence(line: &str) -> String {
     let mut chars = line.chars();
-    let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    let first = chars.next().map_or_default(|first| first.to_uppercase().to_string());
     format!("{first}{}.", chars.as_str().trim_end_matches('.'))
 }
 

@@ -486,7 +486,7 @@ pub fn admit(
     }
     // The key belongs to the directory. A new directory registers its key later.
     let same = members.iter().find(|it| it.node == node.0 && it.directory_id == directory_id);
-    let key = same.map(|it| it.key.clone()).unwrap_or_default();
+    let key = same.map_or_default(|it| it.key.clone());
     members.retain(|member| member.node != node.0);
     members.push(MetadataReplica {
         replica: ReplicaId(image.next_controller_id),

@@ -276,9 +276,8 @@ impl Status {
             return line(&escape_hidden(json.expect("it has no maps").to_string()));
         }
         let age = self.positions_age_ms.map(|ms| format!("  positions {} old", duration(ms)));
-        let count = |what, count: &Option<usize>| {
-            count.map(|count| format!("  {what} {count}")).unwrap_or_default()
-        };
+        let count =
+            |what, count: &Option<usize>| count.map_or_default(|count| format!("  {what} {count}"));
         line(&format!(
             "{state}  partitions {partitions}  records behind {behind}  groups {groups}  \
              waiting {}  switched {}{}{}{}",

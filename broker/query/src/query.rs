@@ -113,8 +113,7 @@ impl Query {
                 continue;
             }
             let named = plan.reads.iter().find(|input| input.topic == source.topic);
-            session
-                .begin_reading(&source.topic, named.map(|input| input.span).unwrap_or_default())?;
+            session.begin_reading(&source.topic, named.map_or_default(|input| input.span))?;
             let mut cursor = match (plan.since(&source.topic), last) {
                 (Some(time), None) => Cursor::open_since(session, &source.topic, time),
                 _ => Cursor::open(session, &source.topic, last.filter(|_| !source.is_table)),

@@ -397,7 +397,7 @@ impl<'a> Runner<'a> {
         table: Option<&Declaration>,
     ) -> Result<(Describer, bool), Stop> {
         let _place = self.session.admit_sample()?;
-        let mut describer = table.map(Describer::of_table).unwrap_or_default();
+        let mut describer = table.map_or_default(Describer::of_table);
         describer.memory = self.session.access().batch_memory();
         let mut is_sample = false;
         let subject = format!("{}-value", topic.text);

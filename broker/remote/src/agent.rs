@@ -152,7 +152,7 @@ impl<H: Host> Agent<H> {
                 Ok(Response::Done)
             }
             Request::Thaw { attempt } => {
-                let reports = self.find(attempt).map(|it| it.thaw()).unwrap_or_default();
+                let reports = self.find(attempt).map_or_default(|it| it.thaw());
                 let agent = self.clone();
                 let terms = unblock(&*self.host, move || agent.terms()).await?;
                 Ok(Response::Thawed(Thawed { reports, terms }))

@@ -151,7 +151,7 @@ pub async fn accept_loss(
 
 /// Whether the records of a replica give the object of a segment again. That needs its key.
 pub async fn can_rebuild(replica: &dyn Leader, segment: RemoteSegment) -> bool {
-    let keys = replica.store().map(|store| store.keyring().keys).unwrap_or_default();
+    let keys = replica.store().map_or_default(|store| store.keyring().keys);
     if segment.key.is_some_and(|key| keys.is_lost(key)) {
         return false;
     }

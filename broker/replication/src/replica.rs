@@ -502,7 +502,7 @@ impl<W> Replica<W> {
             return Err(AppendError::FailedWrite(epoch));
         }
         let mut base_offset = log.end_offset();
-        let mut batches = SmallVec::<[_; 2]>::with_capacity(entries.len());
+        let mut batches = SmallVec::<_, 2>::with_capacity(entries.len());
         for entry in entries {
             let epoch = epoch(entry.term);
             let batch = into_batch(entry.payload, base_offset, epoch);

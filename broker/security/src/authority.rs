@@ -95,10 +95,10 @@ impl Authority {
         let trusted = trusted(dir)?;
         let is_own = |der: &CertificateDer<'_>| {
             Certificate::from_der(der).is_ok_and(|it| {
-                let fields = it.tbs_certificate;
-                fields.subject_public_key_info.subject_public_key.raw_bytes()
+                let fields = it.tbs_certificate();
+                fields.subject_public_key_info().subject_public_key.raw_bytes()
                     == key.public_key_raw()
-                    && id_in(&fields.subject) == Some(id_of(&key))
+                    && id_in(fields.subject()) == Some(id_of(&key))
             })
         };
         if !trusted.iter().any(is_own) {
@@ -135,8 +135,9 @@ impl Authority {
     /// Removes the cross-certificate, and all generated authorities but this one. Others stay in `ca.pem`.
     pub fn retire(self) -> Result<(), AuthorityError> {
         let is_kept = |der: &&CertificateDer<'_>| {
-            let id =
-                Certificate::from_der(der).ok().and_then(|it| id_in(&it.tbs_certificate.subject));
+            let id = Certificate::from_der(der)
+                .ok()
+                .and_then(|it| id_in(it.tbs_certificate().subject()));
             id.is_none_or(|id| id == self.id())
         };
         let kept: Vec<_> = self.trusted.iter().filter(is_kept).cloned().collect();
@@ -198,7 +199,7 @@ pub(super) fn trusted(dir: &Path) -> Result<Vec<CertificateDer<'static>>, Author
 /// The ids of the generated authorities that have signed a chain, beginning at its end.
 pub(super) fn issuers(chain: &[CertificateDer<'_>]) -> Vec<String> {
     let parsed = chain.iter().rev().filter_map(|der| Certificate::from_der(der).ok());
-    parsed.filter_map(|it| id_in(&it.tbs_certificate.issuer)).collect()
+    parsed.filter_map(|it| id_in(it.tbs_certificate().issuer())).collect()
 }
 
 pub(super) fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {

@@ -400,7 +400,7 @@ impl LogAccess for NodeLogs {
     }
 
     fn crash_notes(&self) -> Arc<CrashNotes> {
-        self.node.upgrade().map(|node| node.peers.crashes.clone()).unwrap_or_default()
+        self.node.upgrade().map_or_default(|node| node.peers.crashes.clone())
     }
 
     fn has_replica(&self, topic: TopicId, partition: PartitionIndex) -> bool {

@@ -161,8 +161,8 @@ fn serve(
         error_response: reject,
         tls,
         responses: ResponseMemory::default(),
-        failures: access.map(Access::failures).unwrap_or_default(),
-        supervisor: access.map(Access::supervisor).unwrap_or_default(),
+        failures: access.map_or_default(Access::failures),
+        supervisor: access.map_or_default(Access::supervisor),
         shutdown: HttpShutdown::default(),
     };
     let pages = pages.layer(Extension(config.shutdown.clone())).layer(from_fn(receive_json));

@@ -90,7 +90,7 @@ impl RequestBody for AnyTxnOffsetCommit {
             .with_group_id(text(body)?.into())
             .with_producer_id(long(body)?.into())
             .with_producer_epoch(short(body)?)
-            .with_generation_id(int(body)?)
+            .with_generation_id_or_member_epoch(int(body)?)
             .with_member_id(text(body)?)
             .with_group_instance_id(nullable_text(body)?);
         let topics = array(body, topic_to_commit)?;
@@ -205,7 +205,7 @@ mod tests {
             .with_group_id(StrBytes::from_static_str("g").into())
             .with_producer_id(8.into())
             .with_producer_epoch(4)
-            .with_generation_id(5)
+            .with_generation_id_or_member_epoch(5)
             .with_member_id(StrBytes::from_static_str("m"));
         check(&body, &AnyTxnOffsetCommit { request, topics });
     }

@@ -9,14 +9,12 @@ pub fn murmur2(bytes: &[u8]) -> i32 {
     const M: u32 = 0x5bd1_e995;
     const R: u32 = 24;
     let mut hash = SEED ^ bytes.len() as u32;
-    let mut words = bytes.chunks_exact(4);
-    for word in &mut words {
-        let word = u32::from_le_bytes(word.try_into().expect("chunks of four"));
-        let mixed = word.wrapping_mul(M);
+    let (words, rest) = bytes.as_chunks();
+    for &word in words {
+        let mixed = u32::from_le_bytes(word).wrapping_mul(M);
         let mixed = (mixed ^ (mixed >> R)).wrapping_mul(M);
         hash = hash.wrapping_mul(M) ^ mixed;
     }
-    let rest = words.remainder();
     if !rest.is_empty() {
         for (place, &byte) in rest.iter().enumerate() {
             hash ^= u32::from(byte) << (8 * place);

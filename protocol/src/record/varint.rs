@@ -92,7 +92,7 @@ pub fn varlong_bytes(value: i64) -> usize {
 }
 
 fn long_bytes(value: u64) -> usize {
-    let bits = (u64::BITS - value.leading_zeros()).max(1);
+    let bits = value.bit_width().max(1);
     bits.div_ceil(7) as usize
 }
 

@@ -83,8 +83,8 @@ fn kafkas_markers_equal_ours() {
 #[test]
 fn uncompressed_batches_equal_the_wire_crates() {
     let time = |n: i64| 1000 + n * n - 20 * n; // falls, then rises
-    let value = |n: i64| Some(vec![n as u8; (n * 37) as usize]).filter(|_| n % 5 != 0);
-    let key = |n: i64| Some(format!("key {n}")).filter(|_| n % 3 != 0);
+    let value = |n: i64| (n % 5 != 0).then_some(vec![n as u8; (n * 37) as usize]);
+    let key = |n: i64| (n % 3 != 0).then_some(format!("key {n}"));
     let records: Vec<theirs::Record> = (0..50)
         .map(|n| theirs::Record {
             transactional: true,

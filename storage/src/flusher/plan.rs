@@ -24,7 +24,7 @@ pub(super) struct Dirty<'a> {
     /// The end of the last write.
     pub(super) end: u64,
     largest: u64,
-    writes: SmallVec<[(u64, &'a Bytes); 2]>,
+    writes: SmallVec<(u64, &'a Bytes), 2>,
     /// Synced in its own file instead of being written ahead.
     pub(super) in_place: bool,
 }

@@ -199,7 +199,7 @@ impl PartitionLog {
         self.roll_past_failed_write(*epoch)?;
         self.roll_if_needed(&header, None)?;
         let mut at = self.tail;
-        let mut run = SmallVec::<[_; 2]>::new();
+        let mut run = SmallVec::<_, 2>::new();
         for (index, epoch, batch) in batches.iter().take(RUN_BATCHES_MAX) {
             assert_eq!(*index, at.index, "batches are appended in order");
             let header = check_next(at, *epoch, batch)?;
@@ -210,7 +210,7 @@ impl PartitionLog {
             run.push((header, control, batch));
             at = after(at, &header);
         }
-        let parts: SmallVec<[_; 2]> = run.iter().map(|(.., batch)| IoSlice::new(batch)).collect();
+        let parts: SmallVec<_, 2> = run.iter().map(|(.., batch)| IoSlice::new(batch)).collect();
         let start = self.tail.position;
         self.write(at.epoch_before, &parts)?;
         let bytes = self.active.file.slice(start..at.position);

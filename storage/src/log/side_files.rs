@@ -209,7 +209,7 @@ pub(crate) fn replay_producers(
     let first = segments.first().map_or(last.next(), |segment| segment.header.base_index);
     let known = snapshot.as_ref().map(|(index, _)| *index);
     check_covers(known, first)?;
-    let mut table = snapshot.map(|(_, table)| table).unwrap_or_default();
+    let mut table = snapshot.map_or_default(|(_, table)| table);
     let from = known.map_or(first, |index| index.next().max(first));
     replay_headers(&mut table, segments, from, last)?;
     Ok(table)

@@ -102,7 +102,7 @@ fn batches_before_the_damage_are_readable() {
         let all = view.read(Offset(0), Offset(99), usize::MAX, true);
         let bytes: Option<usize> = all.ok().map(|all| all.iter().map(LogSlice::len).sum());
         let expected = (0..intact).map(|at| log.model[at as usize].bytes.len()).sum();
-        assert_eq!(bytes, Some(expected).filter(|_| intact > 0), "{segment} {position:?}");
+        assert_eq!(bytes, (intact > 0).then_some(expected), "{segment} {position:?}");
         for offset in [intact, intact + 1, 99] {
             let result = view.read(Offset(offset), Offset(99), usize::MAX, true);
             assert!(matches!(result, Err(ReadError::Damaged { .. })), "{offset}: {result:?}");

@@ -134,7 +134,7 @@ impl RoundFrame {
 pub(crate) struct RoundBuilder {
     own: Vec<u8>,
     /// Bytes to insert before the given position of `own`.
-    spliced: SmallVec<[(usize, Bytes); SPLICES_INLINE]>,
+    spliced: SmallVec<(usize, Bytes), SPLICES_INLINE>,
     spliced_bytes: u64,
     records: u64,
 }
@@ -198,7 +198,7 @@ impl RoundBuilder {
         fields.put_u64(header.oldest);
         fields.put_u64(header.salt);
         // The first part becomes the header, once its checksum is known.
-        let mut parts = SmallVec::<[_; 2 * SPLICES_INLINE + 4]>::new();
+        let mut parts = SmallVec::<_, { 2 * SPLICES_INLINE + 4 }>::new();
         parts.push(IoSlice::new(&[]));
         let mut from = 0;
         for (until, bytes) in &self.spliced {

@@ -529,7 +529,7 @@ impl Run {
     pub fn finish(mut self) -> Result<Answer, RunError> {
         while self.close()? {}
         let mut warnings = self.warnings.take().unwrap_or_default();
-        let meters = self.stepper.as_mut().map(Stepper::meters).unwrap_or_default();
+        let meters = self.stepper.as_mut().map_or_default(Stepper::meters);
         warnings.extend(self.join_keys.warnings(&meters));
         self.reject_failing();
         let omissions: Vec<_> = self.stepper.iter().flat_map(|it| dropped(it, &meters)).collect();

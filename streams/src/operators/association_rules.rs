@@ -200,7 +200,7 @@ impl Finding for Rules {
     fn count(&self, state: &mut WindowState<'_>, items: &Items, parts: &mut Vec<Vec<u8>>) {
         let row = [state.key, b"t"].concat();
         let known = state.rows.get(state.store_id, &row).and_then(Tally::decode);
-        let Tally { baskets, cut, .. } = known.map(|(tally, _)| tally).unwrap_or_default();
+        let Tally { baskets, cut, .. } = known.map_or_default(|(tally, _)| tally);
         let (basket, is_cut) = basket_of(items);
         let partition = state.partition;
         let baskets = baskets + 1;

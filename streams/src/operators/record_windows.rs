@@ -77,8 +77,8 @@ where
         let held = self.kept.fold(before.as_ref(), record, &mut self.update, next)?;
         let is_full = count + 1 >= self.windows.count;
         let number = Held { at: oldest, value: Some((count + 1).to_be_bytes()[..].into()) };
-        self.kept.put(rows, VALUE, Some(&held).filter(|_| !is_full));
-        self.kept.put(rows, COUNT, Some(&number).filter(|_| !is_full));
+        self.kept.put(rows, VALUE, (!is_full).then_some(&held));
+        self.kept.put(rows, COUNT, (!is_full).then_some(&number));
         if is_full || self.kept.emits_updates {
             self.kept.pass_on(Window::of(oldest, held.at), &held, next, cx)?;
         }

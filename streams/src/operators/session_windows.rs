@@ -133,7 +133,7 @@ where
         let earlier = self.kept.between(&cx.task.state, i64::MIN, at.saturating_add(gap)).rev();
         let is_near = |(_, held): &(i64, Held)| held.at.saturating_add(gap) >= at;
         // Sessions of a key do not overlap, so they end in the order in which they start.
-        let mut near: SmallVec<[_; 2]> = earlier.take_while(is_near).collect();
+        let mut near: SmallVec<_, 2> = earlier.take_while(is_near).collect();
         near.retain(|(_, held)| self.windows.closes(held.at) > time);
         if near.is_empty() && self.windows.closes(at) <= time {
             self.kept.reject_late(next, cx);
@@ -154,9 +154,10 @@ where
         }
         let mut held = self.kept.fold(merged.as_ref(), record, &mut self.update, next)?;
         if let Some(distinct) = &mut self.distinct {
-            let spans = [start..=held.at];
-            distinct.note(&mut cx.task.state, (&record.raw(), at), &spans, Lifetime::Session);
-            if let Some(state) = distinct.add_to(held.value.as_deref(), &spans[0]) {
+            let span = start..=held.at;
+            let spans = std::slice::from_ref(&span);
+            distinct.note(&mut cx.task.state, (&record.raw(), at), spans, Lifetime::Session);
+            if let Some(state) = distinct.add_to(held.value.as_deref(), &span) {
                 held.value = Some(state.into());
             }
         }

@@ -147,7 +147,7 @@ pub(crate) fn windows_between(
 }
 
 /// The value of a window. Most aggregates need no allocation.
-type Value = SmallVec<[u8; 64]>;
+type Value = SmallVec<u8, 64>;
 
 /// The content of a window.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -165,15 +165,15 @@ impl Held {
         let (is_present, value) = rest.split_first()?;
         Some(Self {
             at: i64::from_be_bytes(*at),
-            value: (*is_present > 0).then(|| Value::from_slice(value)),
+            value: (*is_present > 0).then(|| Value::from(value)),
         })
     }
 
     #[inline]
-    pub(super) fn encode(&self) -> SmallVec<[u8; 128]> {
-        let mut row = SmallVec::from_slice(&self.at.to_be_bytes());
+    pub(super) fn encode(&self) -> SmallVec<u8, 128> {
+        let mut row = SmallVec::from(&self.at.to_be_bytes());
         row.push(u8::from(self.value.is_some()));
-        row.extend_from_slice(self.value.as_deref().unwrap_or_default());
+        row.extend_from_slice_copy(self.value.as_deref().unwrap_or_default());
         row
     }
 }
@@ -277,7 +277,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         let value = value.map(|value| self.formats.1.view(Some(value))).transpose();
         self.after.clear();
         update(value.map_err(|it| next.fault(it))?, record.shorten(), &mut self.after);
-        Ok(Held { at: newest, value: self.after.get().map(Value::from_slice) })
+        Ok(Held { at: newest, value: self.after.get().map(Value::from) })
     }
 
     /// Merges two windows.
@@ -297,7 +297,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
                 let view = |value| self.formats.1.view(Some(value)).map_err(|it| next.fault(it));
                 self.after.clear();
                 merge(view(&one)?, view(&other)?, &mut self.after);
-                self.after.get().map(Value::from_slice)
+                self.after.get().map(Value::from)
             }
             (one, other) => one.or(other),
         };

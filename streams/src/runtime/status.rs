@@ -442,7 +442,7 @@ impl TaskInfo {
         // Without a leader there is no task that could report it.
         let is_vacant = standby && node.is_none();
         task.vacancy.set(is_vacant.then(|| Cause::new(WaitReason::NoLeader, &led, 0)), now);
-        let location = Some(task.location()).filter(|_| !standby);
+        let location = (!standby).then_some(task.location());
         let view = match location {
             Some(Location::Local) => Some(task.access().view()),
             Some(Location::Remote(response)) => response.map(|response| response.view),

@@ -234,7 +234,7 @@ impl Replica {
             let epoch = entry.producer.1;
             if last.is_none() && header.producer_epoch != epoch {
                 let is_new = header.producer_epoch > epoch;
-                last = Some(Sequence::NONE).filter(|_| is_new);
+                last = is_new.then_some(Sequence::NONE);
                 last.ok_or(AppendError::Fenced)?;
                 break;
             }

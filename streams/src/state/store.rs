@@ -351,7 +351,7 @@ impl StateStore {
         let mut parts = self.maps.scan(first, last);
         if let Some(overlay) = &self.overlay {
             let saved = overlay.range((first, last), &self.failure);
-            parts.push(Part::new(saved.map(|(key, value)| (FullKey::from_slice(key), value))));
+            parts.push(Part::new(saved.map(|(key, value)| (FullKey::from(key), value))));
         }
         Merged(parts)
     }
@@ -395,7 +395,7 @@ impl StateStore {
         }
         let prefix = self.maps.full_key(store, b"");
         if last == Bound::Unbounded {
-            let end = Key::after_prefix(&prefix).map(|key| FullKey::from_slice(&key));
+            let end = Key::after_prefix(&prefix).map(|key| FullKey::from(&key[..]));
             last = end.map_or(Bound::Unbounded, Bound::Excluded);
         }
         let bounds = [&first, &last].map(|bound| bound.as_ref().map(|key| &key[..]));

@@ -58,7 +58,7 @@ impl StateStore {
     /// in the order of their full keys.
     pub(crate) fn take_due(&mut self, now: Timestamp) -> Option<FullKey> {
         self.next_due.filter(|due| *due <= now)?;
-        let row = FullKey::from_slice(self.first_timer()?);
+        let row = FullKey::from(self.first_timer()?);
         self.put_by_full_key(&row, None);
         Some(row)
     }

@@ -71,7 +71,7 @@ struct Entry<'a> {
     row: &'a [u8],
 }
 
-type Entries<'a> = SmallVec<[Entry<'a>; 2]>;
+type Entries<'a> = SmallVec<Entry<'a>, 2>;
 
 impl<'a> Entry<'a> {
     fn read(bytes: &mut &'a [u8]) -> Result<Self, Halt> {
@@ -387,7 +387,7 @@ impl WeightedOperator for TableSource {
     /// Tells the runtime which topics the entries are from, and starts a sweep for each deleted one.
     fn end_step(&mut self, state: &mut State<'_>) {
         let before = state.get(TOPICS, b"").unwrap_or_default();
-        let before = SmallVec::<[u8; 16]>::from_slice(before);
+        let before = SmallVec::<u8, 16>::from(before);
         self.topics.extend(before.as_chunks::<4>().0.iter().map(|it| u32::from_be_bytes(*it)));
         self.topics.sort_unstable();
         self.topics.dedup();

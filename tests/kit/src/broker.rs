@@ -514,7 +514,7 @@ impl Broker {
 
     /// The end of what the broker wrote to standard error since its first start.
     pub fn stderr_tail(&self) -> String {
-        File::open(self.stderr_path()).map(|log| child::tail(&log)).unwrap_or_default()
+        File::open(self.stderr_path()).map_or_default(|log| child::tail(&log))
     }
 
     /// The file with all that the broker wrote to standard error.

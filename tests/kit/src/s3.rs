@@ -80,7 +80,7 @@ impl Server {
     }
 
     pub fn stderr_tail(&self) -> String {
-        self.own.as_ref().map(|(minio, _)| minio.stderr_tail()).unwrap_or_default()
+        self.own.as_ref().map_or_default(|(minio, _)| minio.stderr_tail())
     }
 }
 

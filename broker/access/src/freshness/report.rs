@@ -120,7 +120,7 @@ impl Report<'_> {
                     records => format!("is {} behind", plural(records, "record")),
                 };
                 let cause = cause.filter(|_| self.visible(at).is_some());
-                let cause = cause.map(|it| format!(", because {it}")).unwrap_or_default();
+                let cause = cause.map_or_default(|it| format!(", because {it}"));
                 format!("{} {lag}{cause}", self.subject(at))
             }
         };

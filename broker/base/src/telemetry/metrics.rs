@@ -372,7 +372,7 @@ impl Histogram {
 /// The first bucket whose bound is not below `us`.
 pub fn bucket_of(us: u64) -> usize {
     let doublings = us.saturating_sub(1) / FIRST_BUCKET_US;
-    ((u64::BITS - doublings.leading_zeros()) as usize).min(BUCKETS - 1)
+    (doublings.bit_width() as usize).min(BUCKETS - 1)
 }
 
 impl EncodeMetric for Histogram {

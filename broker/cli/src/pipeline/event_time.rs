@@ -24,7 +24,7 @@ pub struct FinishArgs {
 
 pub(super) async fn finish(FinishArgs { pipeline, until }: FinishArgs) -> Result<(), CommandError> {
     let NameArgs { name, list } = pipeline;
-    let query = until.map(|until| format!("?until={}", until.0)).unwrap_or_default();
+    let query = until.map_or_default(|until| format!("?until={}", until.0));
     let path = format!("/pipelines/{}/finish{query}", percent_encoded(&name));
     let mut response = post(&list.admin, &path, CHANGE_TIMEOUT).await?;
     if response.status == ACCEPTED {

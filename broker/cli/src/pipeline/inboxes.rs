@@ -107,7 +107,7 @@ fn problems(pipeline: &str, task: &TaskInfo, inbox: &InboxStatus) -> Vec<String>
     );
     for event in inbox.failing_events() {
         let FailingEvent { id, origin, failures, ms, error } = event;
-        let origin = origin.as_ref().map(|origin| format!(" ({origin})")).unwrap_or_default();
+        let origin = origin.as_ref().map_or_default(|origin| format!(" ({origin})"));
         lines.push(format!(
             "{source}: worker {worker} has failed event {id}{origin} {} in {}: {error}",
             plural(*failures, "time"),

@@ -127,7 +127,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         }
     };
     let start = target.time(Clock::default().now()).filter(|_| skips);
-    let query = start.map(|start| format!("?start={}", start.0)).unwrap_or_default();
+    let query = start.map_or_default(|start| format!("?start={}", start.0));
     let begun = async {
         // Records that are written after this point are not deleted.
         let mut before = Vec::new();

@@ -138,8 +138,7 @@ pub(super) fn note(text: &str) {
 
 fn note_rejected(Rejected { reason, origin, value, .. }: &Rejected) {
     let origin = origin.as_deref().unwrap_or("a record");
-    let value =
-        value.as_deref().map(|value| format!(": {}", text::excerpt(value))).unwrap_or_default();
+    let value = value.as_deref().map_or_default(|value| format!(": {}", text::excerpt(value)));
     note(&format!("rejected {origin}: {reason}{value}"));
 }
 
@@ -150,7 +149,7 @@ pub(super) fn report(error: &SqlError, file: Option<&str>, sql: &str) {
         SqlError { message, help, .. } if help.is_empty() => message.clone(),
         SqlError { message, help, .. } => format!("{message}; {help}"),
     };
-    let file = file.map(|file| format!("{file}: ")).unwrap_or_default();
+    let file = file.map_or_default(|file| format!("{file}: "));
     format!("vltava: {file}{text}").lines().for_each(note);
 }
 
@@ -190,7 +189,7 @@ fn print_columns(columns: &[Field]) -> Result<(), CommandError> {
 }
 
 fn describe(summary: &Summary) -> String {
-    let mut text = summary.pipeline.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+    let mut text = summary.pipeline.as_ref().map_or_default(|name| format!("{name}: "));
     if summary.rows_omitted > 0 {
         text += &(count(summary.rows as i64) + " of ");
     }

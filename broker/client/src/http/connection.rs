@@ -92,7 +92,7 @@ impl Connection {
         let host = HeaderValue::from_str(host.unwrap_or_default()).map_err(io::Error::other)?;
         request.headers_mut().entry(HOST).or_insert(host);
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("vltava"));
-        *request.uri_mut() = url.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        *request.uri_mut() = url.path_and_query().cloned().map_or_default(Uri::from);
         let mut sender = self.sender;
         let mut driver = Some(self.driver);
         let (head, body) = match drive(&mut driver, sender.send_request(request)).await {

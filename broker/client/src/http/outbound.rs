@@ -88,7 +88,7 @@ fn select_proxy(url: &Uri, variable: &dyn Fn(&str) -> Option<String>) -> Option<
     }
     let mut proxies = PROXY_VARIABLES.into_iter().filter_map(variable);
     let proxy =
-        proxies.find_map(|it| Matcher::builder().all(it).no(&exempt).build().intercept(url));
+        proxies.find_map(|it| Matcher::builder().all(it).no(&exempt).build_lossy().intercept(url));
     proxy.filter(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")))
 }
 

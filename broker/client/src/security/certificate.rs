@@ -9,11 +9,14 @@ use x509_cert::Version;
 use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
-use x509_cert::der::{Any, AnyRef, Decode, Encode, Reader, SliceReader, Tag};
+use x509_cert::der::{Any, AnyRef, Decode, Encode, Reader, SliceReader};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_cert::time::Validity;
+
+/// The first byte of a `SEQUENCE` in DER.
+const SEQUENCE: u8 = 0x30;
 
 /// A certificate. Nothing in it is verified.
 #[derive(Debug)]
@@ -31,18 +34,18 @@ pub struct Certificate<'a> {
 impl<'a> Certificate<'a> {
     /// Returns `None` if it is malformed.
     pub fn parse(der: &'a [u8]) -> Option<Self> {
-        let CertificateInner::<Raw> { tbs_certificate: fields, signature_algorithm, signature } =
-            Decode::from_der(der).ok()?;
+        let decoded = CertificateInner::<Raw>::from_der(der).ok()?;
+        let fields = decoded.tbs_certificate().clone();
         let signed =
             SliceReader::new(AnyRef::from_der(der).ok()?.value()).ok()?.tlv_bytes().ok()?;
-        let is_consistent = fields.signature == signature_algorithm
-            && (fields.version != Version::V1 || fields.extensions.is_none());
+        let is_consistent = fields.signature() == decoded.signature_algorithm()
+            && (fields.version() != Version::V1 || fields.extensions().is_none());
         let mut reader = SliceReader::new(AnyRef::from_der(signed).ok()?.value()).ok()?;
         // The fields after the version and the serial number are the first sequences.
         let encoded = std::iter::from_fn(|| reader.tlv_bytes().ok());
-        let mut sequences = encoded.skip_while(|field| field[0] != Tag::Sequence.octet());
+        let mut sequences = encoded.skip_while(|field| field[0] != SEQUENCE);
         let (issuer, subject) = (sequences.nth(1)?, sequences.nth(1)?);
-        let signature = signature.as_bytes()?.to_vec();
+        let signature = decoded.signature().as_bytes()?.to_vec();
         is_consistent.then_some(Self { fields, signed, issuer, subject, signature })
     }
 
@@ -58,7 +61,7 @@ impl<'a> Certificate<'a> {
 
     /// The URI among its alternative names, if there is exactly one.
     pub fn only_uri(&self) -> Option<String> {
-        let (_, names) = self.fields.get::<SubjectAltName>().ok()??;
+        let (_, names) = self.fields.get_extension::<SubjectAltName>().ok()??;
         let mut uris = names.0.iter().filter_map(|name| match name {
             GeneralName::UniformResourceIdentifier(uri) => Some(uri.to_string()),
             _ => None,
@@ -68,7 +71,7 @@ impl<'a> Certificate<'a> {
     }
 
     pub fn serial_number(&self) -> &[u8] {
-        self.fields.serial_number.as_bytes()
+        self.fields.serial_number().as_bytes()
     }
 
     /// Whether it may issue certificates. Version 1 cannot say so; there, it must be its own issuer.
@@ -76,36 +79,37 @@ impl<'a> Certificate<'a> {
         if self.is_version_1() {
             return self.issuer == self.subject;
         }
-        matches!(self.fields.get(), Ok(Some((_, BasicConstraints { ca: true, .. }))))
+        matches!(self.fields.get_extension(), Ok(Some((_, BasicConstraints { ca: true, .. }))))
     }
 
     /// Whether its extended key usage, if it has one, includes a purpose.
     pub fn allows(&self, purpose: ObjectIdentifier) -> bool {
-        let usage = self.fields.get::<ExtendedKeyUsage>();
+        let usage = self.fields.get_extension::<ExtendedKeyUsage>();
         usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.0.contains(&purpose)))
     }
 
     pub fn is_version_1(&self) -> bool {
-        self.fields.version == Version::V1
+        self.fields.version() == Version::V1
     }
 
     pub fn validity(&self) -> Validity {
-        self.fields.validity
+        let validity = self.fields.validity();
+        Validity::new(validity.not_before, validity.not_after)
     }
 
     /// The encoded `SubjectPublicKeyInfo`.
     pub fn key_info(&self) -> Option<Vec<u8>> {
-        self.fields.subject_public_key_info.to_der().ok()
+        self.fields.subject_public_key_info().to_der().ok()
     }
 
     pub fn has_extension(&self, id: ObjectIdentifier) -> bool {
-        self.fields.extensions.iter().flatten().any(|extension| extension.extn_id == id)
+        self.fields.extensions().into_iter().flatten().any(|extension| extension.extn_id == id)
     }
 
     /// The last common name of the subject, which is the most specific one.
     pub(super) fn common_name(&self) -> Option<&str> {
-        let mut attributes = self.fields.subject.0.iter().flat_map(|name| name.0.as_slice());
-        std::str::from_utf8(attributes.rfind(|it| it.oid == COMMON_NAME)?.value.value()).ok()
+        let common_names = self.fields.subject().iter().filter(|it| it.oid == COMMON_NAME);
+        std::str::from_utf8(common_names.last()?.value.value()).ok()
     }
 
     /// Whether the key of this certificate has made a signature, with one of these algorithms.
@@ -115,7 +119,7 @@ impl<'a> Certificate<'a> {
         message: &[u8],
         signature: &[u8],
     ) -> bool {
-        let info = &self.fields.subject_public_key_info;
+        let info = self.fields.subject_public_key_info();
         let Some(key) = info.subject_public_key.as_bytes() else { return false };
         algorithms.iter().any(|algorithm| {
             is_same(&info.algorithm, algorithm.public_key_alg_id())
@@ -130,8 +134,8 @@ impl<'a> Certificate<'a> {
         algorithms: &[&dyn SignatureVerificationAlgorithm],
     ) -> bool {
         let mut named = algorithms.to_vec();
-        named.retain(|algorithm| is_same(&self.fields.signature, algorithm.signature_alg_id()));
-        self.fields.issuer == issuer.fields.subject
+        named.retain(|algorithm| is_same(self.fields.signature(), algorithm.signature_alg_id()));
+        self.fields.issuer() == issuer.fields.subject()
             && issuer.has_signed(&named, self.signed, &self.signature)
     }
 }

@@ -92,7 +92,7 @@ impl Key {
 
     pub(super) fn encode(&self) -> Bytes {
         let field = |subject: &String| format!(r#","subject":{}"#, json!(subject));
-        let scoped = |scope: &Option<String>| scope.as_ref().map(field).unwrap_or_default();
+        let scoped = |scope: &Option<String>| scope.as_ref().map_or_default(field);
         let (keytype, fields) = match self {
             Self::Schema(subject, version) => {
                 ("SCHEMA", format!(r#"{},"version":{version}"#, field(subject)))

@@ -125,7 +125,7 @@ impl Alert {
     }
 
     fn stamps(&self) -> [Stamp; 6] {
-        let raised = self.raised.map(|(stamp, _)| stamp).unwrap_or_default();
+        let raised = self.raised.map_or_default(|(stamp, _)| stamp);
         [self.changed, raised, self.withdrawn, self.acknowledged, self.resolved, self.delivered.0]
     }
 

@@ -37,7 +37,7 @@ pub(super) fn all(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
 /// Whether the absence of a finding does not prove that its problem has ended.
 pub(crate) fn is_backup_undecided(nodes: &[NodeStats], rule: Rule) -> bool {
     let interval_ms = interval_ms(nodes);
-    let newest = coordinator(nodes).map(|it| it.newest).unwrap_or_default();
+    let newest = coordinator(nodes).map_or_default(|it| it.newest);
     let deletion = coordinator(nodes).and_then(|it| it.deletion.as_ref());
     match rule {
         // The first pass of a coordinator deletes nothing.

@@ -66,7 +66,7 @@ pub struct RestoreStats {
 impl NewestPoint {
     /// Returns `None` if periodic backups are off, and no point is known.
     pub(crate) fn of(nodes: &[NodeStats]) -> Option<Self> {
-        let newest = coordinator(nodes).map(|it| it.newest).unwrap_or_default();
+        let newest = coordinator(nodes).map_or_default(|it| it.newest);
         (interval_ms(nodes) > 0 || newest.age_ms.is_some()).then_some(newest)
     }
 

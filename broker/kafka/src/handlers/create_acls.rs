@@ -26,7 +26,7 @@ use crate::context::RequestContext;
 pub const API: Api = Api::new(ApiKey::CreateAcls, 1..=3);
 
 pub async fn handle(cx: &RequestContext, request: CreateAclsRequest) -> CreateAclsResponse {
-    let version = cx.metadata().version().map(|it| it.0).unwrap_or_default();
+    let version = cx.metadata().version().map_or_default(|it| it.0);
     let checked = |creation: &AclCreation| {
         let rule =
             read(creation).map_err(|it| ControlError::User(ErrorCode::InvalidRequest, it))?;

@@ -190,7 +190,7 @@ fn rejection_of(cx: &RequestContext, topics: &Topics) -> Option<Reply> {
                 cx.count(rejection.code);
                 let index = entry.index;
                 let code = rejection.code.name();
-                let cause = format!("{}-{index}: {code}", &**name);
+                let cause = format!("{}-{index}: {code}", **name);
                 return Some(Reply::Close(CloseCause::Unacknowledged(cause)));
             }
         }

@@ -60,7 +60,7 @@ pub async fn handle(
 async fn describe(cx: &RequestContext, group_id: &str) -> Result<DescribedGroup, Rejection> {
     let request = GroupRequest::DescribeModern(Kind::Streams);
     let group = cx.group(Operation::Describe, group_id);
-    let metadata = group.as_ref().map(Group::metadata).unwrap_or_default();
+    let metadata = group.as_ref().map_or_default(Group::metadata);
     let submitted = group.and_then(|group| group.submit(request));
     let (mut group, topology) = match await_response(submitted).await {
         GroupResponse::DescribeStreams(group, topology) => (*group, topology),

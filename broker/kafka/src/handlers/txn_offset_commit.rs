@@ -83,7 +83,7 @@ async fn commit(
     let commit = request::OffsetCommitRequest {
         member_id: request.member_id.as_str().into(),
         instance_id: copied(request.group_instance_id.as_ref()),
-        generation: request.generation_id,
+        generation: request.generation_id_or_member_epoch,
         retention_ms: None,
         knows_group_id_not_found: cx.api_version >= TXN_TOPIC_IDS_FROM,
         restarts_members: false,

@@ -183,7 +183,7 @@ fn parse_overrides(text: &str) -> Result<BTreeMap<String, BTreeMap<Limit, usize>
             let (user, key) = rest.rsplit_once(':')?;
             let limit = Limit::ALL.iter().find(|limit| short(limit) == Some(key))?;
             let user = user.strip_prefix("User:").unwrap_or(user);
-            Some((user, *limit, value.parse().ok()?)).filter(|_| !user.is_empty())
+            (!user.is_empty()).then_some((user, *limit, value.parse().ok()?))
         });
         let Some((user, limit, value)) = parsed else {
             let keys: Vec<_> = Limit::ALL.iter().filter_map(short).collect();

@@ -142,7 +142,7 @@ pub fn alter_users(
 }
 
 fn alter_user(image: &MetadataImage, name: &str, changes: &CredentialChanges) -> Decision<()> {
-    let known = image.users.get(name).map(|user| user.credentials.clone()).unwrap_or_default();
+    let known = image.users.get(name).map_or_default(|user| user.credentials.clone());
     let has_new_password = changes.iter().any(|(_, credential)| credential.is_some());
     // A new password replaces the old one, even if that was for another mechanism.
     let mut credentials = if has_new_password { BTreeMap::new() } else { known.clone() };

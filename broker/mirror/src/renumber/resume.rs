@@ -57,8 +57,7 @@ impl Tables {
         for (partition, (end, saved)) in saved {
             let tp = (name.clone(), partition);
             let writer = self.writer(&tp);
-            let extent =
-                checkpoints.partitions.get(&partition).map(|it| it.extent).unwrap_or_default();
+            let extent = checkpoints.partitions.get(&partition).map_or_default(|it| it.extent);
             let saved = saved.filter(|saved| saved.topic == copy.source.id);
             let known = writer.as_ref().map(|writer| writer.table.clone()).or(saved);
             let known = known.filter(|_| extent.has_records);

@@ -8,7 +8,6 @@ pub(super) fn stats(node: &Node) -> AuditStats {
     let now = node.clock.steady().0;
     let (dropped, dropped_ago_ms) =
         status.dropped.map_or((0, 0), |(count, at)| (count, now - at.0));
-    let (stalled_ms, reason) =
-        status.stalled.map(|(at, why)| (now - at.0, why)).unwrap_or_default();
+    let (stalled_ms, reason) = status.stalled.map_or_default(|(at, why)| (now - at.0, why));
     AuditStats { dropped, dropped_ago_ms, stalled_ms, reason }
 }

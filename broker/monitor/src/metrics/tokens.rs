@@ -7,7 +7,7 @@ use vltava_base::telemetry::metrics::Page;
 use vltava_security::oauth::IdentityProvider;
 
 pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
-    let status = node.identity_provider.as_ref().map(IdentityProvider::status).unwrap_or_default();
+    let status = node.identity_provider.as_ref().map_or_default(IdentityProvider::status);
     let help = "Attempts to fetch the identity provider's keys, by result: success or failure";
     let fetches = [("success", status.fetches), ("failure", status.failed_fetches)];
     let fetches = fetches.map(|(result, count)| ([("result", result)], count));

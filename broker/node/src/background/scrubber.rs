@@ -52,12 +52,12 @@ pub fn start(kernel: &Arc<Kernel>) {
 
 /// The replicas that were out of service when the node last saved its progress on `disk`.
 pub fn fenced_replicas(disk: &dyn Disk) -> BTreeSet<ReplicaId> {
-    saved(disk).map(|progress| progress.fenced).unwrap_or_default()
+    saved(disk).map_or_default(|progress| progress.fenced)
 }
 
 /// The replicas that needed a truncation for their state to load when the node last saved its progress.
 pub fn unloadable_replicas(disk: &dyn Disk) -> BTreeSet<ReplicaId> {
-    saved(disk).map(|progress| progress.unloadable).unwrap_or_default()
+    saved(disk).map_or_default(|progress| progress.unloadable)
 }
 
 fn saved(disk: &dyn Disk) -> Option<Progress> {

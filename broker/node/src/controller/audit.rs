@@ -53,7 +53,7 @@ impl Controller {
         let answer = |(at, decision): (usize, Decision<T>)| {
             let (record, answer) = decision?;
             let event = at.checked_sub(preparing).and_then(|item| self.events.get(item));
-            let events = event.map(|it| events_of(it, record.as_ref())).unwrap_or_default();
+            let events = event.map_or_default(|it| events_of(it, record.as_ref()));
             records.extend(record);
             for event in events {
                 records.push(MetadataRecord::Audit { number, event: Box::new(event) });

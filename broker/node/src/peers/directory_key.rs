@@ -92,7 +92,7 @@ pub(super) fn proven_key(stream: &Stream, side: Side, proof: Option<Proof>) -> O
         let key = UnparsedPublicKey::new(&ED25519, decode(&proof.key));
         key.verify(&value, &decode(&proof.signature)).is_ok()
     };
-    Some(proof.filter(is_valid).map(|proof| proof.key).unwrap_or_default())
+    Some(proof.filter(is_valid).map_or_default(|proof| proof.key))
 }
 
 fn signed_value(stream: &Stream, side: Side) -> Option<[u8; 32]> {

@@ -28,8 +28,8 @@ impl Peers {
     /// What this node authenticates with.
     pub fn own_keys(&self, issued: Option<&IssuedCertificate>) -> KeyIds {
         KeyIds {
-            secrets: self.tls.as_ref().map(NodeTls::secret_ids).unwrap_or_default(),
-            authorities: issued.map(IssuedCertificate::authorities).unwrap_or_default(),
+            secrets: self.tls.as_ref().map_or_default(NodeTls::secret_ids),
+            authorities: issued.map_or_default(IssuedCertificate::authorities),
         }
     }
 

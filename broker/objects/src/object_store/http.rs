@@ -169,7 +169,7 @@ fn rejection(server: &str, status: StatusCode, code: Option<&str>) -> HttpError 
         (408 | 429 | 500..=599, _) | (_, "RequestTimeout") => (true, "the server is unavailable"),
         _ => (false, "the request was rejected"),
     };
-    let code = code.map(|code| format!(", {code}")).unwrap_or_default();
+    let code = code.map_or_default(|code| format!(", {code}"));
     failure(is_transient, format!("{cause} ({server} responded with {status}{code})"))
 }
 

@@ -182,6 +182,7 @@ mod tests {
 
     struct Idle;
 
+    #[allow(clippy::manual_noop_waker, reason = "the gate must tell these wakers apart")]
     impl Wake for Idle {
         fn wake(self: Arc<Self>) {}
     }

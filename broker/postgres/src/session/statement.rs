@@ -53,7 +53,7 @@ impl Parsed {
         oids: &[u32],
         given: &[Option<ColumnType>],
     ) -> Self {
-        let mut types = command.prepared().map(|it| it.parameters.clone()).unwrap_or_default();
+        let mut types = command.prepared().map_or_default(|it| it.parameters.clone());
         let unused = given.iter().skip(types.len());
         types.extend(unused.map(|ty| ty.unwrap_or(ColumnType::Text)));
         let oids = types.iter().enumerate().map(|(index, ty)| match given.get(index) {

@@ -76,7 +76,7 @@ impl Catalog<'_> {
         self.find_unlisted(id.generation).await?;
         let unlisted = &self.unlisted[&id.generation];
         let sources = unlisted.sources.range(..=id).next_back();
-        let sources = sources.map(|(_, stores)| stores.clone()).unwrap_or_default();
+        let sources = sources.map_or_default(|(_, stores)| stores.clone());
         for (key, position) in positions {
             let Some(objects) = unlisted.partitions.get(key) else { continue };
             for (name, object) in objects {

@@ -229,7 +229,7 @@ impl Storage for LogStore {
             commit: self.proven_commit().0,
             ..HardState::default()
         };
-        let conf_state = state.memberships.last().map(|(_, m)| conf_state(m)).unwrap_or_default();
+        let conf_state = state.memberships.last().map_or_default(|(_, m)| conf_state(m));
         Ok(RaftState { hard_state, conf_state })
     }
 

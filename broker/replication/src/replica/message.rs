@@ -7,7 +7,7 @@ use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::Durability;
 
 /// The messages of one step or call. Those of a leader with two followers need no allocation.
-pub type Messages = SmallVec<[PeerMessage; 2]>;
+pub type Messages = SmallVec<PeerMessage, 2>;
 
 /// A message between two replicas of one group.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -14,7 +14,7 @@ pub struct Output<W> {
     /// Messages to peers, in order per peer. They may be lost.
     pub messages: Messages,
     /// The outcomes for waiters that need not [wait](super::Replica::wait) any longer.
-    pub outcomes: SmallVec<[(W, AppendOutcome); 2]>,
+    pub outcomes: SmallVec<(W, AppendOutcome), 2>,
     /// Reads for followers, to pass to [`Replica::start_read`](super::Replica::start_read).
     pub reads: Vec<ColdRead>,
     /// Losses that this replica has accepted, because too few voters of a page-cache topic kept their log.

@@ -7,7 +7,7 @@ use vltava_storage::state::VoteState;
 use super::message::{Messages, PeerEntry};
 
 /// The entries of a step. Most steps have at most one.
-pub type Entries = SmallVec<[PeerEntry; 2]>;
+pub type Entries = SmallVec<PeerEntry, 2>;
 
 /// One step of a group. [`Replica`](super::Replica) executes the steps in order, and the
 /// effects of each step in the order of these fields.

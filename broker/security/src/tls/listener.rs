@@ -222,7 +222,7 @@ fn rejection(reason: String) -> Error {
 
 /// The rejection of a client whose signature of the handshake is not valid.
 fn unproven(der: &CertificateDer<'_>) -> Error {
-    let subject = Certificate::parse(der).map(|it| client_of(&it)).unwrap_or_default();
+    let subject = Certificate::parse(der).map_or_default(|it| client_of(&it));
     rejection(format!(
         "the client does not have the key of the certificate of {subject}, or that key is not \
          {SUPPORTED_KEYS}"

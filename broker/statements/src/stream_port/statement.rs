@@ -35,7 +35,7 @@ pub(super) struct Running {
 impl Running {
     /// The name under which its owner's requests count in the pools.
     pub(super) fn user(&self) -> String {
-        self.caller().map(|owner| owner.principal.name().to_owned()).unwrap_or_default()
+        self.caller().map_or_default(|owner| owner.principal.name().to_owned())
     }
 
     /// Its owner, who may no longer exist.

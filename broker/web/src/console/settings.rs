@@ -84,7 +84,7 @@ impl ChangeSetting {
             Kind::Topic => ConfigTarget::Topic(self.of.name.clone()),
             Kind::Group => ConfigTarget::Resource(ResourceKind::Group, self.of.name.clone()),
             Kind::Node => {
-                ConfigTarget::Broker(Some(node_of(&self.of, cx)?).filter(|_| !self.for_all_nodes))
+                ConfigTarget::Broker((!self.for_all_nodes).then_some(node_of(&self.of, cx)?))
             }
         };
         let operation = self.value.clone().map_or(ConfigOperation::Delete, ConfigOperation::Set);
@@ -139,7 +139,7 @@ impl Change for ChangeSetting {
             return Err(ApiError::field("key", "A node has no such setting."));
         }
         self.run(cx, true).await?;
-        let mut values = setting.map(|it| it.values).unwrap_or_default();
+        let mut values = setting.map_or_default(|it| it.values);
         let source = self.source();
         let mut warnings = Vec::new();
         if source == ConfigSource::Cluster {

@@ -397,7 +397,7 @@ fn parse(object: &Bytes) -> Result<Parsed, RestError> {
     };
     let headers: Result<Vec<_>, RestError> =
         request.headers.into_iter().flat_map(|AtMost(all)| all).map(header).collect();
-    let [key, value] = [request.key, request.value].map(|it| it.map(|it| it.0).unwrap_or_default());
+    let [key, value] = [request.key, request.value].map(|it| it.map_or_default(|it| it.0));
     let data = [slice(object, key.data), slice(object, value.data)];
     let branches = [slice(object, key.schema_branches), slice(object, value.schema_branches)];
     let partition = request.partition_id;

@@ -152,7 +152,7 @@ impl<'a> Comparison<'a> {
                 self.rules(self.pairs[id].writer, self.pairs[id].reader)?;
             }
         }
-        let differences = self.report.map(|report| report.differences).unwrap_or_default();
+        let differences = self.report.map_or_default(|report| report.differences);
         let mut result = CompatibilityReport::default();
         if grade == Grade::Doubtful {
             result.warnings = differences;

@@ -97,9 +97,8 @@ impl<'a> Rule<'a> {
     }
 
     fn sentence(self, graph: &Graph, value: Element<'_>) -> String {
-        let keyword = |node, name| {
-            excerpt(&graph.json(node).get(name).map(canonical::text).unwrap_or_default())
-        };
+        let keyword =
+            |node, name| excerpt(&graph.json(node).get(name).map_or_default(canonical::text));
         match self {
             Self::Never => "is not allowed".to_owned(),
             Self::Type(types) => format!("expected {types}, found {}", value.kind_name()),

@@ -155,7 +155,7 @@ impl Printer<'_> {
         parts.extend(call.filter.iter().map(|it| format!("FILTER (WHERE {})", self.text(it))));
         if let Some(over) = &call.over {
             let is_range = over.frame.as_ref().is_some_and(|frame| frame.is_range);
-            let bounds = over.frame.as_ref().map(|frame| self.bounds(frame)).unwrap_or_default();
+            let bounds = over.frame.as_ref().map_or_default(|frame| self.bounds(frame));
             let clauses = [
                 ("PARTITION BY", self.list(&over.partition_by)),
                 ("ORDER BY", self.order(&over.order_by)),

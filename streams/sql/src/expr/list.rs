@@ -14,7 +14,7 @@ const SEPARATOR: char = '\0';
 /// Pieces of one or more rows each. They are joined only when the list is written.
 #[derive(Clone, Debug, Default)]
 pub(super) struct List<'a> {
-    pieces: SmallVec<[&'a str; 3]>,
+    pieces: SmallVec<&'a str, 3>,
     /// With a separator for each row.
     bytes: usize,
 }
@@ -32,7 +32,7 @@ impl<'a> List<'a> {
     /// Appends the rows of another one. After a failure, it is unchanged.
     pub(super) fn append(&mut self, other: &Self) -> Result<(), Failure> {
         self.grow(other.bytes)?;
-        self.pieces.extend_from_slice(&other.pieces);
+        self.pieces.extend_from_slice_copy(&other.pieces);
         Ok(())
     }
 
@@ -83,7 +83,7 @@ impl<'a> List<'a> {
     /// Sorts rows whose first element is their sort key, and removes that element. With `is_distinct`,
     /// only the first row with each key remains.
     pub(super) fn sorted(&self, is_distinct: bool, arena: &'a Arena) -> Result<Self, Failure> {
-        let mut pieces: SmallVec<[&'a str; 3]> =
+        let mut pieces: SmallVec<&'a str, 3> =
             self.pieces.iter().flat_map(|&piece| piece.split(SEPARATOR)).collect();
         pieces.sort_unstable();
         if is_distinct {

@@ -75,7 +75,7 @@ fn key_of<'a>(
     let Some(logicals) = logicals.filter(|_| key.is_object()) else {
         return record_key(&[key], arena);
     };
-    let mut values = SmallVec::<[_; 8]>::new();
+    let mut values = SmallVec::<_, 8>::new();
     for entry in key.entries(arena)? {
         let (name, value) = entry?;
         values.push(logicals.convert(name, value, arena)?);

@@ -96,7 +96,7 @@ impl Lowering<'_> {
                 let inputs = arena.slots(format.slots().len());
                 let mut bytes = arena.buffer();
                 format.read_some(Spelling::split(record.value.unwrap_or_default()).1, inputs)?;
-                let mut repeated = SmallVec::<[[u8; 2]; 16]>::new();
+                let mut repeated = SmallVec::<[u8; 2], 16>::new();
                 for (store, positions) in positions.iter().enumerate() {
                     // The inputs of one store are equal, except where `FILTER` has made them NULL.
                     let has_value = |at: &usize| u8::from(!inputs[*at].is_null());

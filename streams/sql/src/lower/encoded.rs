@@ -243,7 +243,7 @@ impl Reader {
             let is_direct = resolution.is_none() && schema.schema_type() != SchemaType::Json;
             let projection = if is_direct { self.projection(parts, schema, key.1) } else { None };
             let has_new_unions = parts.has_new_unions(schema, resolution.as_ref());
-            let changes = parts.version().map(|it| it.compare(schema, key.1)).unwrap_or_default();
+            let changes = parts.version().map_or_default(|it| it.compare(schema, key.1));
             let schema = Arc::downgrade(schema);
             Version { schema, projection, resolution, has_new_unions, changes }
         };

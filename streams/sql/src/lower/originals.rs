@@ -36,8 +36,7 @@ impl Parts {
                     name.map_or(Value::Null, |name| Value::Text(arena.text(name)))
                 }
                 Member::Branches => {
-                    let mut all: BTreeMap<_, _> =
-                        resolution.map(|it| it.types.clone()).unwrap_or_default();
+                    let mut all: BTreeMap<_, _> = resolution.map_or_default(|it| it.types.clone());
                     let own = self.schema.as_deref().filter(|_| changes.lacks_unions());
                     for (place, name) in
                         schema.types_for(payload, own.or(self.target.as_deref()))?

@@ -207,7 +207,7 @@ impl Writer {
 
     pub(super) fn needed(&self) -> Slots {
         let Output { table, key, time, headers, topic, order, .. } = &self.output;
-        let key = Some(*key).filter(|_| table.is_none());
+        let key = table.is_none().then_some(*key);
         let parts =
             [key, self.output.key_types.exact, *time, *headers, *topic].into_iter().flatten();
         let originals = self.output.originals.iter();

@@ -258,7 +258,7 @@ impl<'a> Binder<'a> {
         let placed = Placed { key: own.clone(), partitions: Some(info.partitions) };
         let mut rows = Rows {
             table: is_table.then_some(own),
-            placed: Some(placed).filter(|_| !is_misplaced),
+            placed: (!is_misplaced).then_some(placed),
             has_state: false,
             ..self.after(node, topic, Vec::new())
         };

@@ -333,7 +333,7 @@ impl Binder<'_> {
         let join =
             Join { method, left, right, keeps_left, keeps_right, micros: None, conditions, store };
         let rows = self.after(Node::new(Source::Join(join), span), &origin, filters);
-        let mut rows = Rows { table, placed: Some(placed).filter(|_| is_placed), ..rows };
+        let mut rows = Rows { table, placed: is_placed.then_some(placed), ..rows };
         for text in texts {
             rows.note_condition(text);
         }

@@ -191,7 +191,7 @@ impl Binder<'_> {
             let input = source.as_ref().map(|(record, _)| &self.columns[*record]);
             let star = input.filter(|it| name.is_none() && it.message.is_none());
             let schema = star.and_then(|it| it.schema.as_deref());
-            let other_messages = schema.map(Schema::other_messages).unwrap_or_default();
+            let other_messages = schema.map_or_default(Schema::other_messages);
             let twin = schema.and_then(Schema::twin);
             let can_be_inexact = match ty.as_deref() {
                 Some(Type::Timestamp | Type::Time | Type::Float | Type::Double) => true,

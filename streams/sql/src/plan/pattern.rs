@@ -275,7 +275,7 @@ impl Part {
             parts.iter().map(Self::text).collect::<Vec<_>>().join(between)
         };
         let times = |min, max: &Option<u32>| {
-            format!("{{{min},{}}}", max.map(|max| max.to_string()).unwrap_or_default())
+            format!("{{{min},{}}}", max.map_or_default(|max| max.to_string()))
         };
         match self {
             Self::Variable(name) => name.clone(),

@@ -244,7 +244,7 @@ impl<'a> Binder<'a> {
         let selected = self.query(query, false);
         self.calls.resume(calls);
         self.type_tests = tests;
-        let parameters = self.enclosing.pop().map(|it| it.parameters).unwrap_or_default();
+        let parameters = self.enclosing.pop().map_or_default(|it| it.parameters);
         let mut selected = selected?;
         if !matches!(*selected.rows.node.source, Source::Nothing) {
             selected.rows = self.weighted(selected.rows);

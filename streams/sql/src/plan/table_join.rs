@@ -16,7 +16,7 @@ pub(super) fn inputs_of(comparison: &Comparison, inputs: &[Slots]) -> Option<[us
         program.slots().next()?;
         inputs.iter().position(|slots| program.slots().all(|slot| slots.contains(&slot)))
     });
-    Some([one?, other?]).filter(|_| one != other)
+    (one != other).then_some([one?, other?])
 }
 
 /// The latest of the times in these slots.

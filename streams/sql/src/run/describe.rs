@@ -220,7 +220,7 @@ impl Describer {
 
     fn shape_of_object(&self, object: Option<usize>) -> Shape {
         let all = &self.description.fields;
-        let prefix = object.map(|at| format!("{}.", all[at].name)).unwrap_or_default();
+        let prefix = object.map_or_default(|at| format!("{}.", all[at].name));
         let fields: Arc<[_]> = (0..all.len())
             .filter(|at| self.nesting[*at].0 == object)
             .filter_map(|at| {
@@ -269,7 +269,7 @@ impl Describer {
         match (value.type_name(), path) {
             ("object" | "array", _) if depth == 0 => self.description.is_cut_off = true,
             ("object", path) => {
-                let prefix = path.map(|path| path + ".").unwrap_or_default();
+                let prefix = path.map_or_default(|path| path + ".");
                 for entry in value.entries(arena)? {
                     let (name, value) = entry?;
                     self.field(parent, format!("{prefix}{name}"), value, depth, arena)?;

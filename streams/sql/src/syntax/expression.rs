@@ -323,7 +323,7 @@ impl<'a> Converter<'a> {
                 Ok(Expr { kind: ExprKind::Case { value, branches, otherwise }, span })
             }
             Their::Tuple(items) => {
-                let span = self.all(items.first())?.first().map(|it| it.span).unwrap_or_default();
+                let span = self.all(items.first())?.first().map_or_default(|it| it.span);
                 Err(lacks(
                     span,
                     "row value",
@@ -618,7 +618,7 @@ fn lowercase_name(name: &their::ObjectName) -> Result<Name, SqlError> {
     match &names_of(name)[..] {
         [name] => Ok(Name { text: name.text.to_lowercase(), span: name.span }),
         names => {
-            let span = names.last().map(|name| name.span).unwrap_or_default();
+            let span = names.last().map_or_default(|name| name.span);
             Err(lacks(span, "function or type after a dot", "write lower(name), or (a::jsonb).b"))
         }
     }

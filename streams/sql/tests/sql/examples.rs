@@ -237,7 +237,7 @@ impl Example {
             format!("{:?} key={:?} time={} {value}", row.topic, row.key, row.time)
         });
         let rejected = all.rejected.iter().map(|it| format!("rejected {}", it.reason));
-        let plans = Some(plans).filter(|_| !lines("plan").is_empty());
+        let plans = (!lines("plan").is_empty()).then_some(plans);
         Err(rows.chain(rejected).chain(plans).collect::<Vec<_>>().join("\n"))
     }
 

@@ -151,7 +151,7 @@ pub(super) fn remove(rows: &mut StateStore, store: StoreId, first: &[u8], now: T
     let open = Key::concat(&[&first[..first.len() - size_of::<u32>()], &OPEN.to_be_bytes()]);
     let chunks = rows.between(store, first, &open).take(REMOVED_MAX + 1);
     let unmatched = |chunk: &[u8]| records(chunk).filter(|it| it.value[0] == 0).count() as u64;
-    let chunks: SmallVec<[(Key, u64); 4]> =
+    let chunks: SmallVec<(Key, u64), 4> =
         chunks.map(|(row, chunk)| (Key::from_slice(row), unmatched(chunk))).collect();
     if let Some((next, _)) = chunks.get(REMOVED_MAX) {
         rows.set_timer(now, store, next);

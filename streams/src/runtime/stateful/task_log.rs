@@ -294,7 +294,7 @@ impl TaskLog {
         }
         if end.offset <= view.log_start_offset {
             // It may have rows whose removal is no longer in the changelog.
-            return Ok(Some(PASSED).filter(|_| !planted(Bug::PassedCheckpointContinued)));
+            return Ok((!planted(Bug::PassedCheckpointContinued)).then_some(PASSED));
         }
         let is_lost = if end.offset <= view.high_watermark {
             // Logs that agree on the offset and the epoch of an entry agree on all entries before it.

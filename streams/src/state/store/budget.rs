@@ -122,7 +122,7 @@ impl Share {
     pub(crate) fn try_reserve(&mut self, bytes: usize, has_spilled: bool) -> bool {
         let limit = self.budget.bytes - if has_spilled { self.budget.bytes / 4 } else { 0 };
         let reserve = |all: usize| (all - self.used).checked_add(bytes).filter(|all| *all <= limit);
-        let reserved = self.budget.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve);
+        let reserved = self.budget.used.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve);
         if reserved.is_ok() {
             self.used = bytes;
         }

@@ -36,7 +36,7 @@ const UNUSED_BYTES_MAX: usize = 16;
 const GROWTH_FACTOR: usize = 4;
 
 /// The key of a row in the changelog and in the checkpoint.
-pub(crate) type FullKey = SmallVec<[u8; 128]>;
+pub(crate) type FullKey = SmallVec<u8, 128>;
 
 /// Identifies a store within its task. It is the index of the map with the store's rows, and is never stored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -82,7 +82,7 @@ struct Layout {
 
 /// A row in a map.
 pub(crate) struct Row {
-    pub(super) value: SmallVec<[u8; 16]>,
+    pub(super) value: SmallVec<u8, 16>,
     pub(super) last_write: WriteId,
     /// A checkpoint that contains the entry at this offset has the value.
     changed_in: Offset,
@@ -228,7 +228,7 @@ impl Layout {
     #[inline]
     fn full_key(&self, key: &[u8]) -> FullKey {
         let mut full_key = FullKey::new();
-        self.write_full_key(key, |part| full_key.extend_from_slice(part));
+        self.write_full_key(key, |part| full_key.extend_from_slice_copy(part));
         full_key
     }
 
@@ -306,7 +306,7 @@ impl Slot<'_> {
         if value.len() + bytes.len() > value.capacity() {
             value.grow(GROWTH_FACTOR * (value.len() + bytes.len()));
         }
-        value.extend_from_slice(bytes);
+        value.extend_from_slice_copy(bytes);
     }
 
     #[inline]
@@ -321,7 +321,7 @@ impl Slot<'_> {
                     // The value is filled in place, because a move of bytes that were just written is slow.
                     let empty = SmallVec::with_capacity(value.len());
                     let row = entry.insert(Row { value: empty, last_write, changed_in });
-                    row.value.extend_from_slice(value);
+                    row.value.extend_from_slice_copy(value);
                 }
             }
             Entry::Occupied(entry) => {
@@ -340,7 +340,7 @@ impl Row {
     /// Frees the unused room of its value, which the memory budget does not count.
     pub(super) fn shrink(&mut self) {
         if self.value.capacity() > self.value.len() + UNUSED_BYTES_MAX {
-            self.value = SmallVec::from_slice(&self.value);
+            self.value = SmallVec::from(&self.value[..]);
         }
     }
 
@@ -353,7 +353,7 @@ impl Row {
             // A value whose length has changed often grows further.
             self.value = SmallVec::with_capacity(value.len().next_multiple_of(UNUSED_BYTES_MAX));
         }
-        self.value.extend_from_slice(value);
+        self.value.extend_from_slice_copy(value);
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Call {
 pub(crate) struct Item {
     lane: Key,
     /// Their sequences, and whether the worker gets them.
-    pub(crate) events: SmallVec<[(u64, bool); 2]>,
+    pub(crate) events: SmallVec<(u64, bool), 2>,
     /// It has a result for each event that the worker gets.
     pub(crate) response: ItemAnswer,
 }
@@ -76,7 +76,7 @@ enum Body {
 
 impl Request<'_> {
     /// Adds up to `room` events of a lane, and returns them.
-    fn add(&mut self, lane: &VecDeque<u64>, room: usize) -> SmallVec<[(u64, bool); 2]> {
+    fn add(&mut self, lane: &VecDeque<u64>, room: usize) -> SmallVec<(u64, bool), 2> {
         let Self { inboxes, inbox, rows, .. } = *self;
         let mut events = SmallVec::new();
         let mut has_item = false;

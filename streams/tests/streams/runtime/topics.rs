@@ -257,7 +257,7 @@ fn new_partition_stops_no_task_if_none_has_read_a_record() {
     for is_running in [true, false] {
         let log = MemoryLog::new(&[("items", 2), ("out", 1)]);
         let threads = runtime();
-        let running = Some(start(minutes(true), &log, &threads)).filter(|_| is_running);
+        let running = is_running.then_some(start(minutes(true), &log, &threads));
         log.grow("items", 3);
         send(&log, 3, 0);
         let pipeline = running.unwrap_or_else(|| start(minutes(true), &log, &threads));

@@ -79,11 +79,11 @@ impl Interpreter {
 
     /// What happened in the world.
     pub(super) fn coverage(&self) -> Coverage {
-        self.world.as_ref().map(|world| world.coverage.clone()).unwrap_or_default()
+        self.world.as_ref().map_or_default(|world| world.coverage.clone())
     }
 
     pub(super) fn describe(&self) -> String {
-        self.world.as_ref().map(|world| world.describe(GROUP)).unwrap_or_default()
+        self.world.as_ref().map_or_default(|world| world.describe(GROUP))
     }
 
     /// Removes all faults, and checks the final invariants.

@@ -129,7 +129,7 @@ fn new_node(world: &mut World, _: &mut Random) -> Result<(), String> {
     };
     world.complete("create a topic", RECOVERY_MAX, creating)?;
     world.run_until(Duration::from_secs(10), |world| {
-        let replicas = world.node(machine).map(|it| it.partitions.all()).unwrap_or_default();
+        let replicas = world.node(machine).map_or_default(|it| it.partitions.all());
         let leads =
             replicas.iter().any(|it| &*it.tp().topic == "later" && it.leadership().is_leader);
         leads.then_some(()).ok_or_else(|| "the new node leads no partition".to_owned())

@@ -73,7 +73,7 @@ impl Scenario {
         };
         let mut world = World::new(nodes, random.fork());
         let case = self.case(seed);
-        let name = case.map(|case| case.prepare(&mut world)).unwrap_or_default();
+        let name = case.map_or_default(|case| case.prepare(&mut world));
         let result = self.run_in(&mut world, &mut random, case).map_err(|it| format!("{name}{it}"));
         let ledger = world.ledger.clone();
         world.end();

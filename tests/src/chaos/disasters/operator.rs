@@ -245,5 +245,5 @@ fn text(value: &Value) -> &str {
 }
 
 fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
+    value.as_array().map_or_default(Vec::as_slice)
 }

@@ -126,7 +126,7 @@ impl Member {
     /// The member's metadata for a protocol; empty if it does not support it.
     pub fn metadata(&self, protocol: Option<&str>) -> Bytes {
         let named = |candidate: &&Protocol| Some(&*candidate.name) == protocol;
-        self.protocols.iter().find(named).map(|found| found.metadata.clone()).unwrap_or_default()
+        self.protocols.iter().find(named).map_or_default(|found| found.metadata.clone())
     }
 
     /// Whether these are the protocols and metadata that the member already has.

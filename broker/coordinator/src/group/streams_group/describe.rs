@@ -145,7 +145,7 @@ pub fn describe_topology(
     topology: Option<&Topology>,
     metadata: &MetadataImage,
 ) -> DescribedTopology {
-    let counts = topology.map(|it| layout_of(it, metadata).partitions).unwrap_or_default();
+    let counts = topology.map_or_default(|it| layout_of(it, metadata).partitions);
     let counted = |topic: &TopicInfo| TopicInfo {
         partitions: counts.get(topic.name.as_str()).copied().unwrap_or(topic.partitions),
         ..topic.clone()

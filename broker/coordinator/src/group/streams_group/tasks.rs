@@ -32,8 +32,7 @@ impl StreamsGroup {
             return;
         }
         self.roster.session.checked = Some(cx.metadata.applied);
-        let layout =
-            self.topology.as_ref().map(|it| layout_of(it, cx.metadata)).unwrap_or_default();
+        let layout = self.topology.as_ref().map_or_default(|it| layout_of(it, cx.metadata));
         let local = &mut *self.local;
         let cause = if !local.is_checked || local.layout != layout {
             Cause::TopicsChanged

@@ -51,8 +51,8 @@ fn loss(records: i64, in_ms: i64) -> Option<RecordLoss> {
     let is_kept = in_ms > HOUR;
     let retention_ms = Some(if is_kept { 2 * in_ms } else { 20 * MINUTE });
     let topic = "orders".to_owned();
-    Some(RecordLoss { topic, records, in_ms, retention_ms, ..RecordLoss::default() })
-        .filter(|_| records > 0)
+    let loss = RecordLoss { topic, records, in_ms, retention_ms, ..RecordLoss::default() };
+    (records > 0).then_some(loss)
 }
 
 fn found(stats: &GroupStats) -> Vec<Finding> {

@@ -218,8 +218,7 @@ impl World {
     }
 
     fn partition(&self, index: usize, log: &Log) -> PartitionState {
-        let unread =
-            Some(log.end as i64 - log.committed).filter(|_| self.now >= self.unavailable_until);
+        let unread = (self.now >= self.unavailable_until).then_some(log.end as i64 - log.committed);
         let owner = self.processes.iter().find(|it| Some(it.member.id) == log.owner);
         let is_unfetched = owner.is_some_and(|owner| match owner.state {
             State::Running => false,

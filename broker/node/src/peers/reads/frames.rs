@@ -79,7 +79,7 @@ impl Request {
             }
             Self::Read(id, Read { topic, partition, from, bytes_max }, by) => {
                 let encode = |by| serde_json::to_vec(&CallerJson(by)).expect("it is valid JSON");
-                let by = by.map(encode).unwrap_or_default();
+                let by = by.map_or_default(encode);
                 buffer.put_u32((READ_BYTES + by.len()) as u32);
                 buffer.put_u64(id);
                 buffer.put_slice(topic.0.as_bytes());

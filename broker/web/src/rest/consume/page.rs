@@ -115,7 +115,7 @@ impl Page {
                     }
                     if let Some(missing) = self.missing(&record) {
                         self.lookups += 1;
-                        return Ok(Some(missing).filter(|_| self.lookups <= LOOKUPS_MAX));
+                        return Ok((self.lookups <= LOOKUPS_MAX).then_some(missing));
                     }
                     if self.write_record(&header, &record).is_err() {
                         self.text.0.truncate(length);

@@ -29,7 +29,7 @@ const TYPES: u8 = 4;
 pub(crate) struct Totals {
     /// The number of values that are not NULL.
     pub(crate) count: i64,
-    terms: SmallVec<[Term; 2]>,
+    terms: SmallVec<Term, 2>,
 }
 
 #[derive(Clone, Copy)]

@@ -62,7 +62,7 @@ pub(in crate::expr) fn remainder<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
 /// Exact for a whole exponent that is not negative, as far as the digits reach.
 pub(in crate::expr) fn power<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     let Some(exponent @ 0..) = args.number(1).to_i64() else { return floats(args, f64::powf) };
-    let bits = i64::BITS - exponent.leading_zeros();
+    let bits = exponent.cast_unsigned().bit_width();
     args.arena.charge(bits as usize * WIDE_WORK)?;
     let power = (0..bits).rev().try_fold(Decimal::from(1), |power, bit| {
         let square = power.times(power)?;

@@ -32,7 +32,7 @@ const SPELLED: u8 = 0x80;
 const KEY_SPELLINGS: &[u8] = &[0xff, 0xff];
 
 /// A key of a store, or a position before one.
-pub(super) type Place = SmallVec<[u8; 128]>;
+pub(super) type Place = SmallVec<u8, 128>;
 
 /// What a [`Bag`] computes.
 #[derive(Clone, Copy)]
@@ -151,7 +151,7 @@ impl Aggregator {
             }
             if self.only_grows
                 && self.function.is_extreme()
-                && let Some(second) = self.best(&prefix, 1, state).map(Place::from_slice)
+                && let Some(second) = self.best(&prefix, 1, state).map(Place::from)
             {
                 state.put(VALUES, &second, None);
             }
@@ -351,7 +351,7 @@ pub(super) fn add_spelling(
 ) -> Result<(), Halt> {
     let prefix = joined(owner, KEY_SPELLINGS);
     state.add(VALUES, &joined(&prefix, spelling.0), rows)?;
-    let second = state.scan(VALUES, &prefix, Unbounded).nth(1).map(|it| Place::from_slice(it.0));
+    let second = state.scan(VALUES, &prefix, Unbounded).nth(1).map(|it| Place::from(it.0));
     if let Some(second) = second.filter(|_| only_grows) {
         state.put(VALUES, &second, None);
     }
@@ -362,7 +362,7 @@ pub(super) fn add_spelling(
 pub(super) fn least_spelling<'s>(owner: &[u8], state: &'s State<'_>) -> Spelling<'s> {
     let prefix = joined(owner, KEY_SPELLINGS);
     let least = state.scan(VALUES, &prefix, Unbounded).next();
-    least.map(|(key, _)| Spelling(&key[prefix.len()..])).unwrap_or_default()
+    least.map_or_default(|(key, _)| Spelling(&key[prefix.len()..]))
 }
 
 fn key_of(prefix: &[u8], value: Value<'_>) -> Place {
@@ -427,8 +427,8 @@ pub(super) fn emit((header, row): (&[u8], &[u8]), results: &[u8], weight: Weight
 }
 
 pub(super) fn joined(first: &[u8], second: &[u8]) -> Place {
-    let mut place = Place::from_slice(first);
-    place.extend_from_slice(second);
+    let mut place = Place::from(first);
+    place.extend_from_slice_copy(second);
     place
 }
 

@@ -110,7 +110,7 @@ impl WeightedOperator for Over {
         out: &mut Out,
     ) -> Result<Progress, Halt> {
         let mut cursor = intact(call.cursor.map_or(Some(Cursor::default()), Cursor::read))?;
-        let mut changes: SmallVec<[_; 4]> = call.changes.iter().collect();
+        let mut changes: SmallVec<_, 4> = call.changes.iter().collect();
         changes.sort_unstable();
         self.partition.open(call.key, state)?;
         let is_done = self.store_changes(&changes, &mut cursor, state, out)?
@@ -209,7 +209,7 @@ impl Over {
                 [Edge::Unbounded, _] if is_aggregate || call.distance().is_some() => {
                     include(after(&partition.prefix));
                 }
-                [_, Edge::Unbounded] => include(Place::from_slice(&partition.prefix)),
+                [_, Edge::Unbounded] => include(Place::from(&partition.prefix[..])),
                 _ => {}
             }
             for mut edge in call.frame {
@@ -246,7 +246,7 @@ impl Over {
             place.clone_from(&frames[0]);
         }
         while let Some((key, stored)) = self.partition.next(place, state) {
-            let [key, stored] = [key, stored].map(Place::from_slice);
+            let [key, stored] = [key, stored].map(Place::from);
             let is_kept =
                 |ranks: &Ranks| ranks.iter().zip(&self.limits).all(|(own, most)| own <= most);
             let ranks = self.partition.ranks(&key, state)?.filter(is_kept);

@@ -77,7 +77,7 @@ impl BlockIndex {
             bytes += size_of_val(&*group.blocks) + size_of_val(&*group.chunk_ends);
             groups.push(group);
         }
-        free.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).ok()?;
+        free.try_update(Relaxed, Relaxed, |free| free.checked_sub(bytes)).ok()?;
         Some(Self { groups: groups.into(), bytes, free: free.clone() })
     }
 

@@ -42,7 +42,7 @@ pub(super) fn changed(
     bucket: Option<Bytes>,
     changes: &[Change<'_>],
 ) -> Result<Option<Vec<u8>>, CheckpointError> {
-    let before = bucket.map(read).unwrap_or_default();
+    let before = bucket.map_or_default(read);
     let before = before.iter().map(|(rest, value)| (&rest[..], Some(&value[..])));
     let mut rows: BTreeMap<_, _> = before.collect();
     rows.extend(changes.iter().map(|(key, value)| (&key[KEY_BYTES_MAX..], *value)));

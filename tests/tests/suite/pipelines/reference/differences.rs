@@ -189,7 +189,7 @@ impl<'a> Differences<'a> {
         });
         let pair = if is_left { format!("{value}+null") } else { format!("null+{value}") };
         let alone = (sent.key.unwrap_or("-").to_owned(), sent.at, pair);
-        let alone = Some(alone).filter(|_| made.is_empty());
+        let alone = made.is_empty().then_some(alone);
         let (older, newer) = reach(self.name);
         let reach = if is_left { newer } else { older };
         let until = sent.at + (reach + LATE).as_millis() as i64 + 1;

@@ -389,7 +389,7 @@ impl Partition {
             let row =
                 if is_forward { self.next(place, state) } else { self.previous(place, state) };
             let Some((key, _)) = row.filter(|it| (it.0 < target) == is_forward) else { break };
-            let key = Place::from_slice(key);
+            let key = Place::from(key);
             self.add_to_bag(at, &key, if is_forward == (side == 1) { 1 } else { -1 }, state)?;
             out.visit(key.len());
             self.bags[at].0[side] = if is_forward { after(&key) } else { key };
@@ -406,7 +406,7 @@ impl Partition {
 pub(super) fn after(start: &[u8]) -> Place {
     let last =
         start.iter().rposition(|byte| *byte < u8::MAX).expect("a length ends with a small byte");
-    let mut place = Place::from_slice(&start[..=last]);
+    let mut place = Place::from(&start[..=last]);
     place[last] += 1;
     place
 }

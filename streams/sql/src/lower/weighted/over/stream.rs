@@ -169,7 +169,7 @@ impl TimeOver {
     /// Deletes up to two rows that no later record reads. They stay in the bags of frames without a start.
     fn trim(&self, place: &[u8], state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
         let partition = &self.partition;
-        let mut needed = Place::from_slice(place);
+        let mut needed = Place::from(place);
         let mut needs_first = false;
         for call in partition.functions.all.iter().map(|it| &it.call) {
             let end = partition.edge(place, (call.frame[1], true), state, out)?;
@@ -182,8 +182,7 @@ impl TimeOver {
         }
         for _ in 0..2 {
             let oldest = state.scan(ROWS, &partition.prefix, Unbounded).nth(needs_first.into());
-            let Some(key) = oldest.map(|it| Place::from_slice(it.0)).filter(|it| *it < needed)
-            else {
+            let Some(key) = oldest.map(|it| Place::from(it.0)).filter(|it| *it < needed) else {
                 break;
             };
             state.put(ROWS, &key, None);
