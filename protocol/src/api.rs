@@ -77,7 +77,7 @@ impl KnownApi {
 
 const NEVER: i16 = i16::MAX;
 
-/// Defines [`ApiKey`] and `KNOWN` from the same rows. The enum of `kafka-protocol` lacks the newest APIs.
+/// Defines [`ApiKey`] and `KNOWN` from the same rows.
 macro_rules! apis {
     ($(($key:literal, $name:ident, $min:literal, $max:literal, $flexible_from:expr),)*) => {
         /// An API of Kafka. The discriminant is its wire key.

@@ -232,8 +232,6 @@ mod tests {
             let code = error.code();
             let name = error.name().replace('_', "");
             match kafka_protocol::error::ResponseError::try_from_code(code) {
-                // Kafka 4.4's, newer than the crate.
-                Some(kafka_protocol::error::ResponseError::Unknown(code)) => assert!(code >= 134),
                 Some(other) => {
                     assert_eq!(format!("{other:?}").to_uppercase(), name);
                 }

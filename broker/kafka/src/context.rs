@@ -269,19 +269,12 @@ impl RequestContext {
         self.api_metrics().error(code);
     }
 
-    /// The version in which the generated code measures and encodes the response. It does not support all
-    /// versions that the broker serves.
+    /// The version in which the response is measured and encoded. `TxnOffsetCommit` responds with the type of
+    /// `OffsetCommit`.
     fn response_version(&self) -> i16 {
-        let version = self.api_version;
         match self.api {
-            // The next version of each has the same response, or one that is a little longer and is encoded
-            // by hand.
-            ApiKey::ListOffsets => version.min(10),
-            ApiKey::DescribeShareGroupOffsets => 0,
-            ApiKey::ApiVersions | ApiKey::DescribeLogDirs => version.min(4),
-            ApiKey::DeleteGroups => version.min(2),
-            ApiKey::TxnOffsetCommit => offset_commit_version(version),
-            _ => version,
+            ApiKey::TxnOffsetCommit => offset_commit_version(self.api_version),
+            _ => self.api_version,
         }
     }
 
@@ -297,22 +290,12 @@ impl RequestContext {
 
     /// Encodes a response in this request's version, unless it is too large.
     pub fn reply<R: Encodable + HeaderVersion>(&self, response: &R) -> Reply {
-        let version = self.response_version();
-        self.reply_with(response, || {
-            encode_response(self.correlation_id, self.api, version, response)
-        })
-    }
-
-    /// Encodes a response with `encode`, unless it is too large.
-    pub fn reply_with(
-        &self,
-        response: &impl Encodable,
-        encode: impl FnOnce() -> Result<ResponseFrame, EncodeError>,
-    ) -> Reply {
         if let Err(cause) = self.response_budget().count(response) {
             return Reply::Close(cause);
         }
-        self.reply_encoded(encode().map(ResponseFrame::into_frame_of))
+        let frame =
+            encode_response(self.correlation_id, self.api, self.response_version(), response);
+        self.reply_encoded(frame.map(ResponseFrame::into_frame_of))
     }
 
     /// Returns the reply for a response that is already encoded. The caller must have limited its size.

@@ -277,8 +277,7 @@ pub fn name_of(api_key: i16) -> Option<&'static str> {
 }
 
 fn decode<R: RequestBody>(cx: &RequestContext, body: Bytes) -> Result<R, Reply> {
-    // A served version that is newer than the decoder has the same request, such as DescribeLogDirs 5.
-    decode_request(body, cx.api_version.min(R::NEWEST_VERSION))
+    decode_request(body, cx.api_version)
         .map_err(|error| Reply::Close(CloseCause::Malformed(format!("{:?}: {error}", cx.api))))
 }
 

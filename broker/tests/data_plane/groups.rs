@@ -195,7 +195,7 @@ fn offsets_are_committed_and_fetched_in_every_version() {
     commits_by_id(&mut client, id.0);
 }
 
-/// Version 10, which the wire crate does not write: topics by id.
+/// Version 10, byte by byte: topics by id.
 fn commits_by_id(client: &mut RawClient, id: Uuid) {
     let body = |id: Uuid, offset: u8| {
         let mut body = b"\x02g\xff\xff\xff\xff\x01\0\x02".to_vec();

@@ -1,5 +1,8 @@
-//! Versions that `kafka-protocol` cannot decode yet: `OffsetCommit` 10, `OffsetFetch` 10 (KAFKA-14690) and
-//! `TxnOffsetCommit` 6 (KIP-1319). They name topics by id, and otherwise equal the version before.
+//! `OffsetCommit` 10, `OffsetFetch` 10 (KAFKA-14690) and `TxnOffsetCommit` 6 (KIP-1319). They name topics by
+//! id, and otherwise equal the version before.
+//!
+//! They are decoded by hand. Unlike `kafka-protocol`, this rejects strings of more than 32,767 bytes, as
+//! Kafka does, and drops tagged fields.
 
 use kafka_protocol::protocol::buf::ByteBuf;
 

@@ -1,12 +1,9 @@
-//! The types of flexible versions (KIP-482), for the messages that are decoded or encoded by hand.
+//! The types of flexible versions (KIP-482), for the messages that are decoded by hand.
 
-use bytes::{BufMut, BytesMut};
 use kafka_protocol::protocol::buf::ByteBuf;
 use uuid::Uuid;
 
-use super::{Decodable, Malformed, ResponseFrame, StrBytes, put_response_head};
-use crate::frame::FRAME_LENGTH_BYTES;
-use crate::record::varint::put_unsigned;
+use super::{Decodable, Malformed, StrBytes};
 
 pub(super) type Read<T> = Result<T, Malformed>;
 
@@ -102,33 +99,4 @@ pub(super) fn tags(body: &mut impl ByteBuf) -> Read<()> {
 /// Reads a structure with its generated decoder.
 pub(super) fn generated<T: Decodable>(body: &mut impl ByteBuf, version: i16) -> Read<T> {
     T::decode(body, version).map_err(|error| Malformed(error.to_string().into()))
-}
-
-/// Encodes a response without tagged fields. `put` writes its other fields.
-pub(super) fn response_frame(
-    correlation_id: i32,
-    put: impl FnOnce(&mut BytesMut),
-) -> ResponseFrame {
-    let mut frame = BytesMut::new();
-    put_response_head(&mut frame, correlation_id, 1);
-    put(&mut frame);
-    frame.put_u8(0);
-    let length = (frame.len() - FRAME_LENGTH_BYTES) as u32;
-    frame[..FRAME_LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
-    ResponseFrame::new(vec![frame.freeze()])
-}
-
-/// A compact array of structures without tagged fields.
-pub(super) fn put_list<T>(frame: &mut BytesMut, items: &[T], put: impl Fn(&mut BytesMut, &T)) {
-    put_unsigned(frame, items.len() as u32 + 1);
-    for item in items {
-        put(frame, item);
-        frame.put_u8(0);
-    }
-}
-
-/// A compact nullable string.
-pub(super) fn put_text(frame: &mut BytesMut, text: Option<&StrBytes>) {
-    put_unsigned(frame, text.map_or(0, |text| text.len() as u32 + 1));
-    frame.put_slice(text.map_or(&[], |text| text.as_bytes()));
 }

@@ -4,9 +4,10 @@
 //! copy either: the strings and records of a request are slices of its frame and keep it alive. Copy
 //! whatever outlives the request. Only the messages of [`streams`], which are also ours, own their strings.
 //!
-//! A hostile array count makes `kafka-protocol` reserve memory for that many elements before it notices
-//! that they are missing. The program must therefore use an allocator that reserves without committing
-//! (mimalloc): with the system allocator, four bytes can abort the process.
+//! `kafka-protocol` reserves memory for all elements of an array before it reads them, and only checks that
+//! the frame has one byte for each. So a hostile count reserves many times the size of its frame.
+//! The program must therefore use an allocator that reserves without committing (mimalloc): with the system
+//! allocator, one large request can abort the process.
 
 pub mod admin;
 pub mod by_topic_id;
@@ -29,7 +30,7 @@ use self::metered::{Metered, VALUES_MAX};
 use crate::frame::FRAME_LENGTH_BYTES;
 use crate::ids;
 
-// These two shadow the types of `kafka-protocol`, which lack the newest APIs and would copy the records.
+// These two shadow types of `kafka-protocol`: our keys come from our table, and records are not copied.
 pub use crate::api::ApiKey;
 pub use fetch::FetchResponse;
 pub use kafka_protocol::messages::*;
@@ -69,7 +70,7 @@ impl Malformed {
     }
 }
 
-/// A request body: a type of `kafka-protocol`, or one of ours that also supports newer versions.
+/// A request body: a type of `kafka-protocol`, or one of ours that reads some versions by hand.
 pub trait RequestBody: Sized {
     /// The newest version that it can read.
     const NEWEST_VERSION: i16;

@@ -1,25 +1,20 @@
-//! The versions of share groups' messages that `kafka-protocol` does not have yet.
+//! The newest versions of share groups' messages.
 //!
 //! In version 2 of `ShareFetch` and `ShareAcknowledge`, a request has a few more bytes, all in one place: how
-//! exactly the number of records is meant (KIP-1206), and whether it only renews locks (KIP-1222). A response
-//! to `ShareAcknowledge` also says how long records stay locked.
+//! exactly the number of records is meant (KIP-1206), and whether it only renews locks (KIP-1222). These
+//! requests are decoded by hand. Unlike `kafka-protocol`, this rejects ids of more than 32,767 bytes, as
+//! Kafka does.
 //!
-//! Version 1 of `DescribeShareGroupOffsets` responds with the lag of each partition (KIP-1226).
+//! Version 1 of `DescribeShareGroupOffsets` responds with the lag of each partition (KIP-1226). In version 0,
+//! the lag is a tagged field of ours.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use kafka_protocol::protocol::buf::ByteBuf;
 
 use super::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
 use super::extensions::LAG_TAG;
-use super::flexible::{
-    Read, array, byte, generated, int, nullable_text, put_list, put_text, response_frame, tags,
-};
-use super::{
-    ApiKey, DescribeShareGroupOffsetsResponse, EncodeError, RequestBody, ResponseFrame,
-    ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest, encode_response,
-};
-use crate::frame::FRAME_LENGTH_BYTES;
-use crate::record::varint::unsigned_bytes;
+use super::flexible::{Read, array, byte, generated, int, nullable_text, tags};
+use super::{RequestBody, ShareAcknowledgeRequest, ShareFetchRequest};
 
 /// The first version of both that can renew locks.
 pub const RENEWALS_FROM: i16 = 2;
@@ -81,84 +76,30 @@ impl RequestBody for AnyShareAcknowledge {
     }
 }
 
-/// Encodes the response to a `ShareAcknowledge` of any version.
-pub fn encode_share_acknowledge(
-    correlation_id: i32,
-    version: i16,
-    response: &ShareAcknowledgeResponse,
-    lock_ms: i32,
-) -> Result<ResponseFrame, EncodeError> {
-    let api = ApiKey::ShareAcknowledge;
-    let old = encode_response(correlation_id, api, version.min(RENEWALS_FROM - 1), response)?;
-    if version < RENEWALS_FROM {
-        return Ok(old);
-    }
-    let old: Vec<u8> = old.parts().concat();
-    // Length, correlation id and tags; throttle time and error; then the message, whose length is one
-    // greater on the wire.
-    let message = response
-        .error_message
-        .as_ref()
-        .map_or(1, |message| unsigned_bytes(message.len() as u32 + 1) + message.len());
-    let place = FRAME_LENGTH_BYTES + 5 + 6 + message;
-    let mut frame = BytesMut::with_capacity(old.len() + 4);
-    frame.put_u32((old.len() + 4 - FRAME_LENGTH_BYTES) as u32);
-    frame.put_slice(&old[FRAME_LENGTH_BYTES..place]);
-    frame.put_i32(lock_ms);
-    frame.put_slice(&old[place..]);
-    Ok(ResponseFrame::new(vec![frame.freeze()]))
-}
-
-/// Adds the lag to a partition; -1 if it is unknown.
+/// Adds the lag to a partition of a response in this version; -1 if it is unknown.
 pub fn with_lag(
     partition: DescribeShareGroupOffsetsResponsePartition,
+    version: i16,
     lag: i64,
 ) -> DescribeShareGroupOffsetsResponsePartition {
+    if version > 0 {
+        return partition.with_lag(lag);
+    }
     partition.with_unknown_tagged_field(LAG_TAG, Bytes::copy_from_slice(&lag.to_be_bytes()))
 }
 
-/// The lag of a partition, if it is known.
+/// The lag of a partition in version 0, if it is known.
 pub fn lag_of(partition: &DescribeShareGroupOffsetsResponsePartition) -> Option<i64> {
     let lag = i64::from_be_bytes(*partition.unknown_tagged_fields.get(&LAG_TAG)?.first_chunk()?);
     (lag >= 0).then_some(lag)
 }
 
-/// Encodes the response to a `DescribeShareGroupOffsets` of any version.
-pub fn encode_share_offsets(
-    correlation_id: i32,
-    version: i16,
-    response: &DescribeShareGroupOffsetsResponse,
-) -> Result<ResponseFrame, EncodeError> {
-    if version == 0 {
-        let api = ApiKey::DescribeShareGroupOffsets;
-        return encode_response(correlation_id, api, version, response);
-    }
-    Ok(response_frame(correlation_id, |frame| {
-        frame.put_i32(response.throttle_time_ms);
-        put_list(frame, &response.groups, |frame, group| {
-            put_text(frame, Some(&group.group_id));
-            put_list(frame, &group.topics, |frame, topic| {
-                put_text(frame, Some(&topic.topic_name));
-                frame.put_slice(topic.topic_id.as_bytes());
-                put_list(frame, &topic.partitions, |frame, partition| {
-                    frame.put_i32(partition.partition_index);
-                    frame.put_i64(partition.start_offset);
-                    frame.put_i32(partition.leader_epoch);
-                    frame.put_i64(lag_of(partition).unwrap_or(-1));
-                    frame.put_i16(partition.error_code);
-                    put_text(frame, partition.error_message.as_ref());
-                });
-            });
-            frame.put_i16(group.error_code);
-            put_text(frame, group.error_message.as_ref());
-        });
-    }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::{StrBytes, decode_request};
+    use crate::messages::{
+        ApiKey, ShareAcknowledgeResponse, StrBytes, decode_request, encode_response,
+    };
 
     #[test]
     fn a_fetch_may_renew_locks() {
@@ -190,9 +131,13 @@ mod tests {
         let body = Bytes::from_static(b"\x02g\x02m\0\0\0\x07\x01\x01\0");
         let AnyShareAcknowledge(request) = decode_request(body, 2).unwrap();
         assert_eq!(request.share_session_epoch, 7);
-        let response = ShareAcknowledgeResponse::default();
-        let encode = |response, version| {
-            encode_share_acknowledge(9, version, response, 0x0102_0304).unwrap().parts().concat()
+        let response =
+            ShareAcknowledgeResponse::default().with_acquisition_lock_timeout_ms(0x0102_0304);
+        let encode = |response: &ShareAcknowledgeResponse, version| {
+            encode_response(9, ApiKey::ShareAcknowledge, version, response)
+                .unwrap()
+                .parts()
+                .concat()
         };
         let old = encode(&response, 1);
         assert_eq!(old, b"\0\0\0\x0f\0\0\0\x09\0\0\0\0\0\0\0\0\x01\x01\0");

@@ -1,8 +1,8 @@
-//! The messages of streams groups (KIP-1071), which `kafka-protocol` does not have: `StreamsGroupHeartbeat`
-//! and `StreamsGroupDescribe`, in versions 0 and 1.
+//! The messages of streams groups (KIP-1071): `StreamsGroupHeartbeat` and `StreamsGroupDescribe`, in versions
+//! 0 and 1.
 //!
-//! The fields have the names, the order and the defaults of Kafka's schemas. Strings are copied out of the
-//! frame, so the parts of a request can be kept.
+//! The fields have the names, the order and the defaults of Kafka's schemas. Unlike in the types of
+//! `kafka-protocol`, strings are copied out of the frame, so the parts of a request can be kept.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Derives the codecs of an API that `kafka-protocol` lacks from the declarations of its structures. They
-//! implement that crate's traits, so the broker and the clients use them like its own messages.
+//! Derives the codecs of an API from the declarations of its structures. They implement the traits of
+//! `kafka-protocol`, so the broker and the clients use them like its own messages.
 //!
 //! All versions must be flexible (KIP-482). Tagged fields are skipped, and never written.
 

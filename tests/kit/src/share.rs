@@ -10,11 +10,12 @@ use kafka_protocol::messages::{
     GroupId, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareFetchRequest,
     ShareFetchResponse, ShareGroupHeartbeatRequest, TopicName,
 };
-use kafka_protocol::protocol::{Encodable, StrBytes};
+use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 use vltava_protocol::ErrorCode;
+use vltava_protocol::messages::share::RENEWALS_FROM;
 
-use super::{Failed, RawClient, Tested, raw, requests};
+use super::{Failed, RawClient, Tested, requests};
 
 /// The version of all requests of share groups.
 const VERSION: i16 = 1;
@@ -231,19 +232,10 @@ impl Consumer {
     }
 
     /// Renews the lock of a record (KIP-1222). Returns the error.
-    ///
-    /// That takes version 2, which `kafka-protocol` lacks: one more field in each direction.
     pub fn try_renew(&mut self, offset: i64) -> Tested<ErrorCode> {
-        let mut body = Vec::new();
-        self.acknowledge_request(self.partition(), &[(offset, RENEW)])
-            .encode(&mut body, VERSION)?;
-        // `IsRenewAck` follows two short strings and the epoch.
-        body.insert(1 + self.member.group.len() + 1 + self.member.id.len() + 4, 1);
-        self.client.send_frame(&raw::with_header::<ShareAcknowledgeRequest>(2, 0, &body)?)?;
-        let mut frame = self.client.read_frame()?.ok_or("the connection is closed")?.to_vec();
-        // The lock time follows the header, the throttle time, the error and a null message.
-        frame.drain(12..16);
-        Ok(self.outcome(&raw::decode::<ShareAcknowledgeRequest>(VERSION, 0, frame.into())?))
+        let request = self.acknowledge_request(self.partition(), &[(offset, RENEW)]);
+        let response = self.client.call(RENEWALS_FROM, &request.with_is_renew_ack(true))?;
+        Ok(self.outcome(&response))
     }
 
     fn outcome(&mut self, response: &ShareAcknowledgeResponse) -> ErrorCode {

@@ -8,7 +8,7 @@
 //!
 //! Later versions only add fields at the end, so the fields needed here can be read in the same way in
 //! all versions. They are decoded by hand, because the bytes come from other members and are not checked
-//! by the broker: `kafka-protocol` would reserve memory for as many elements as they claim.
+//! by the broker: `kafka-protocol` would reserve memory for up to one element per byte.
 
 use std::collections::BTreeMap;
 

@@ -9,19 +9,17 @@ use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::messages::admin::encode_deleted_groups;
 use vltava_protocol::messages::delete_groups_response::DeletableGroupResult;
 use vltava_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
 
 use super::groups::{any_succeeded, await_response, failure, text};
-use crate::connection::Reply;
 use crate::context::RequestContext;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::DeleteGroups, 0..=3);
 
 /// Each group succeeds or fails on its own. A group that is named twice is deleted once.
-pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> Reply {
+pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut seen = HashSet::new();
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names.iter().filter(|group_id| seen.insert(*group_id)) {
@@ -40,6 +38,5 @@ pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> Reply 
                 .with_error_code(code.code()),
         );
     }
-    let response = DeleteGroupsResponse::default().with_results(results);
-    cx.reply_with(&response, || encode_deleted_groups(cx.correlation_id, cx.api_version, &response))
+    DeleteGroupsResponse::default().with_results(results)
 }

@@ -19,7 +19,6 @@ use vltava_metadata::security::Operation;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::{PartitionIndex, TopicName};
-use vltava_protocol::messages::admin::encode_log_dirs;
 use vltava_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
@@ -28,32 +27,14 @@ use vltava_protocol::messages::{
 };
 
 use super::blocking;
-use crate::connection::Reply;
 use crate::context::RequestContext;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::DescribeLogDirs, 1..=5);
 
-pub async fn handle(cx: &RequestContext, request: DescribeLogDirsRequest) -> Reply {
-    let response = describe(cx, &request).await;
-    cx.reply_with(&response, || {
-        encode_log_dirs(cx.correlation_id, cx.api_version, &response, is_cordoned(cx))
-    })
-}
-
-/// The path by which clients know the data directory.
-pub(super) fn log_dir(cx: &RequestContext) -> PathBuf {
-    let dir = &cx.config().flags.data_dir;
-    std::path::absolute(dir).unwrap_or_else(|_| dir.clone())
-}
-
-pub(super) fn is_cordoned(cx: &RequestContext) -> bool {
-    cx.live_config().drained_nodes().contains(&cx.node_id())
-}
-
-async fn describe(
+pub async fn handle(
     cx: &RequestContext,
-    request: &DescribeLogDirsRequest,
+    request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     let cluster = match cx.cluster(Operation::Describe) {
         Ok(cluster) => cluster,
@@ -64,19 +45,30 @@ async fn describe(
     };
     let dir = log_dir(cx);
     let result = DescribeLogDirsResult::default()
-        .with_log_dir(StrBytes::from_string(dir.display().to_string()));
+        .with_log_dir(StrBytes::from_string(dir.display().to_string()))
+        .with_is_cordoned(is_cordoned(cx));
     if cluster.is_disk_failed() {
         cx.count(ErrorCode::KafkaStorageError);
         let failed = result.with_error_code(ErrorCode::KafkaStorageError.code());
         return DescribeLogDirsResponse::default().with_results(vec![failed]);
     }
-    let mut result = result.with_topics(topics(cluster, request));
+    let mut result = result.with_topics(topics(cluster, &request));
     if cx.api_version >= 4 {
         let (total, free) = blocking(move || space(&dir)).await;
         let usable = if cluster.is_disk_full() { 0 } else { free };
         result = result.with_total_bytes(total).with_usable_bytes(usable);
     }
     DescribeLogDirsResponse::default().with_results(vec![result])
+}
+
+/// The path by which clients know the data directory.
+pub(super) fn log_dir(cx: &RequestContext) -> PathBuf {
+    let dir = &cx.config().flags.data_dir;
+    std::path::absolute(dir).unwrap_or_else(|_| dir.clone())
+}
+
+pub(super) fn is_cordoned(cx: &RequestContext) -> bool {
+    cx.live_config().drained_nodes().contains(&cx.node_id())
 }
 
 fn topics(cluster: Cluster<'_>, request: &DescribeLogDirsRequest) -> Vec<DescribeLogDirsTopic> {

@@ -19,15 +19,15 @@ use vltava_protocol::messages::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponsePartition,
     DescribeShareGroupOffsetsResponseTopic,
 };
-use vltava_protocol::messages::share::{encode_share_offsets, with_lag};
+use vltava_protocol::messages::share::with_lag;
 use vltava_protocol::messages::{
-    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, ResponseFrame,
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
 };
 
 use super::blocking;
 use super::groups::{await_response, failure, text};
 use super::limits::{add_topics, merged};
-use crate::connection::{CloseCause, Reply};
+use crate::connection::CloseCause;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -36,7 +36,7 @@ pub const API: Api = Api::new(ApiKey::DescribeShareGroupOffsets, 0..=1);
 pub async fn handle(
     cx: &RequestContext,
     request: DescribeShareGroupOffsetsRequest,
-) -> Result<Reply, CloseCause> {
+) -> Result<DescribeShareGroupOffsetsResponse, CloseCause> {
     let asked = merged(
         request.groups,
         |group| group.group_id.clone(),
@@ -53,9 +53,7 @@ pub async fn handle(
         });
         groups.push(budget.take(described.with_group_id(text(&group.group_id).into()))?);
     }
-    let response = DescribeShareGroupOffsetsResponse::default().with_groups(groups);
-    let frame = encode_share_offsets(cx.correlation_id, cx.api_version, &response);
-    Ok(cx.reply_encoded(frame.map(ResponseFrame::into_frame_of)))
+    Ok(DescribeShareGroupOffsetsResponse::default().with_groups(groups))
 }
 
 async fn describe(
@@ -77,7 +75,7 @@ async fn describe(
         let partition = DescribeShareGroupOffsetsResponsePartition::default()
             .with_partition_index(id.1.0)
             .with_start_offset(start);
-        with_lag(partition, lag)
+        with_lag(partition, cx.api_version, lag)
     };
     let topic = |name: &str, id: TopicId, partitions| {
         DescribeShareGroupOffsetsResponseTopic::default()

@@ -5,11 +5,13 @@ use std::collections::HashMap;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId};
-use vltava_protocol::messages::share::{AnyShareAcknowledge, encode_share_acknowledge};
+use vltava_protocol::messages::share::AnyShareAcknowledge;
 use vltava_protocol::messages::share_acknowledge_response::{
     LeaderIdAndEpoch, PartitionData, ShareAcknowledgeTopicResponse,
 };
-use vltava_protocol::messages::{ResponseFrame, ShareAcknowledgeRequest, ShareAcknowledgeResponse};
+use vltava_protocol::messages::{
+    ResponseFrame, ShareAcknowledgeRequest, ShareAcknowledgeResponse, encode_response,
+};
 
 use super::groups::text;
 use super::share_fetch::member::{Acknowledgements, Intent, ShareMember, Target};
@@ -24,21 +26,20 @@ pub async fn handle(
     cx: &RequestContext,
     AnyShareAcknowledge(request): AnyShareAcknowledge,
 ) -> Reply {
-    let (response, lock_ms) = acknowledge(cx, &request).await.unwrap_or_else(|code| {
+    let response = acknowledge(cx, &request).await.unwrap_or_else(|code| {
         cx.count(code);
-        let rejected = ShareAcknowledgeResponse::default()
+        ShareAcknowledgeResponse::default()
             .with_error_code(code.code())
-            .with_error_message(Some(text(code.name())));
-        (rejected, 0)
+            .with_error_message(Some(text(code.name())))
     });
-    let frame = encode_share_acknowledge(cx.correlation_id, cx.api_version, &response, lock_ms);
+    let frame = encode_response(cx.correlation_id, cx.api, cx.api_version, &response);
     cx.reply_encoded(frame.map(ResponseFrame::into_frame_of))
 }
 
 async fn acknowledge(
     cx: &RequestContext,
     request: &ShareAcknowledgeRequest,
-) -> Result<(ShareAcknowledgeResponse, i32), ErrorCode> {
+) -> Result<ShareAcknowledgeResponse, ErrorCode> {
     let member = ShareMember::new(cx, request.group_id.as_ref(), request.member_id.as_ref())?;
     let epoch = request.share_session_epoch;
     if epoch == EPOCH_INITIAL {
@@ -83,5 +84,7 @@ async fn acknowledge(
             .with_topic_id(topic.topic_id)
             .with_partitions(partitions.collect())
     });
-    Ok((ShareAcknowledgeResponse::default().with_responses(topics.collect()), response.lock_ms))
+    Ok(ShareAcknowledgeResponse::default()
+        .with_acquisition_lock_timeout_ms(response.lock_ms)
+        .with_responses(topics.collect()))
 }

@@ -78,8 +78,7 @@ pub async fn handle(cx: &RequestContext, request: AnyShareFetch) -> Reply {
                 .with_error_message(Some(text(code.name())))
         }
     };
-    // All versions have the same response.
-    let frame = encode_response(cx.correlation_id, cx.api, API.min, &response);
+    let frame = encode_response(cx.correlation_id, cx.api, cx.api_version, &response);
     cx.reply_encoded(frame.map(ResponseFrame::into_frame_of))
 }
 

@@ -1,4 +1,4 @@
-//! The versions that `kafka-protocol` does not have, byte by byte.
+//! The newest versions of administrative APIs, byte by byte.
 
 use bytes::{BufMut, Bytes};
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, DescribeClusterRequest};

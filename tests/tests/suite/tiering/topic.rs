@@ -3,16 +3,16 @@
 
 use std::ops::Range;
 
+use kafka_protocol::messages::OffsetForLeaderEpochRequest;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use kafka_protocol::messages::{ListOffsetsRequest, OffsetForLeaderEpochRequest};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicId;
 use vltava_tests::harness::reader::{Record, read_topic};
-use vltava_tests::harness::{RawBatch, RawClient, Tested, eventually, raw, requests, until};
+use vltava_tests::harness::{RawBatch, RawClient, Tested, eventually, requests, until};
 
 use crate::suite::backup::Cli;
 use crate::suite::cli::COMMAND_DEADLINE;
@@ -143,14 +143,10 @@ impl<'a> Topic<'a> {
         Ok(self.offset_and_epoch(timestamp)?.0)
     }
 
-    /// Sends ListOffsets in version 11, which `kafka-protocol` lacks. It has the body of version 10.
+    /// Sends ListOffsets in version 11, which accepts every special timestamp.
     pub(super) fn offset_and_epoch(self, timestamp: i64) -> Tested<(i64, i32)> {
         let request = requests::list_offsets_request(self.name, 0..1, timestamp);
-        let mut leader = self.leader()?;
-        let mut frame = raw::encode(10, 0, &request)?;
-        frame[6..8].copy_from_slice(&11_i16.to_be_bytes());
-        leader.send_bytes(&frame)?;
-        let response = leader.receive::<ListOffsetsRequest>(10, 0)?;
+        let response = self.leader()?.call(11, &request)?;
         let listed = &response.topics[0].partitions[0];
         assert_eq!(listed.error_code, 0, "{timestamp}");
         Ok((listed.offset, listed.leader_epoch))

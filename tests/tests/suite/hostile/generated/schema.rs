@@ -23,8 +23,7 @@ pub(super) struct Schema {
 }
 
 const fn schema_of<R: RequestBody>(key: i16) -> Schema {
-    // As in the broker, a version that is newer than the decoder has the same request.
-    Schema { key, decodes: |probe, version| R::read(probe, version.min(R::NEWEST_VERSION)).is_ok() }
+    Schema { key, decodes: |probe, version| R::read(probe, version).is_ok() }
 }
 
 /// One row for each API that the broker serves.
