@@ -524,7 +524,7 @@ impl MetadataImage {
             MetadataRecord::Acls { removed, added } => self.change_acls(&removed, added),
             MetadataRecord::Quota { entity, values } => self.set_quotas(entity, values),
             MetadataRecord::Statement { name, state } => {
-                self.set_statement(name, state.map(|it| *it))
+                self.set_statement(name, state.map(|it| *it));
             }
             MetadataRecord::View { id, state } => self.set_view(id, *state)?,
             MetadataRecord::ViewsDropped(dropped) => self.drop_views(&dropped),

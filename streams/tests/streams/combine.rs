@@ -64,7 +64,9 @@ fn run(apart: Apart, seed: u64) -> (bool, f64) {
         if random.random_bool(0.3) {
             line[random.random_range(0..400)] = 0;
         } else {
-            line.iter().for_each(|number| *expected.entry(*number).or_default() += 1);
+            for number in &line {
+                *expected.entry(*number).or_default() += 1;
+            }
         }
         let words: Vec<_> = line.iter().map(i64::to_string).collect();
         driver.send("in", TestRecord::new("k", words.join(" ")));

@@ -29,7 +29,7 @@ impl<'a> Runner<'a> {
 
     /// The topics that the client's open transaction has written.
     fn uncommitted(&self) -> &'a [TopicId] {
-        self.execution.map(|it| it.options.uncommitted.as_slice()).unwrap_or_default()
+        self.execution.map_or_default(|it| it.options.uncommitted.as_slice())
     }
 
     /// Runs `FLUSH`.

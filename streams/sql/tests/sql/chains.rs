@@ -13,6 +13,7 @@ use vltava_sql::{Declaration, Plan, parse};
 use vltava_streams::REASON_HEADER;
 use vltava_streams::testing::{TestDriver, TestRecord};
 
+use crate::fuzz::cases;
 use crate::run::plan;
 use crate::support::{Cluster, LIMITS, START, values};
 
@@ -151,7 +152,7 @@ fn cluster() -> Cluster {
 #[test]
 fn rows_types_and_key_do_not_depend_on_the_cuts() {
     let mut with_keys = 0;
-    for seed in 0..crate::fuzz::cases(40) {
+    for seed in 0..cases(40) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut cut = cluster();
         for record in history(&mut random) {
@@ -188,7 +189,7 @@ fn rows_types_and_key_do_not_depend_on_the_cuts() {
             "seed {seed}: {query}"
         );
     }
-    assert!((10 * scale..35 * scale).contains(&with_keys), "{with_keys}");
+    assert!((cases(10)..cases(35)).contains(&with_keys), "{with_keys}");
 }
 
 #[test]

@@ -276,7 +276,7 @@ impl MemoryLog {
 
     pub(crate) fn delete(&self, topic: &str) {
         let removed = self.topics.lock().remove(topic);
-        for partition in removed.map(|(_, partitions)| partitions).unwrap_or_default() {
+        for partition in removed.map_or_default(|(_, partitions)| partitions) {
             partition.state.lock().is_gone = true;
         }
     }

@@ -148,7 +148,7 @@ fn sync_classic(
     let request = SyncGroupRequest::default()
         .with_group_id(group_id("classic"))
         .with_member_id(member.clone().into())
-        .with_generation_id_or_member_epoch(*generation)
+        .with_generation_id(*generation)
         .with_assignments(assignments);
     Ok(ask_group(site, "classic", (3, &request), |it| it.error_code)?.assignment)
 }
