@@ -51,7 +51,7 @@ type Page = (Vec<(String, i16, Vec<i32>)>, Option<(String, i32)>);
 /// Names, errors and partition indexes of the topics, and the next cursor.
 fn page_of(response: &DescribeTopicPartitionsResponse) -> Page {
     let topics = response.topics.iter().map(|topic| {
-        let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
+        let name = topic.name.as_ref().map_or_default(|name| name.to_string());
         let partitions = topic.partitions.iter().map(|partition| partition.partition_index);
         (name, topic.error_code, partitions.collect())
     });

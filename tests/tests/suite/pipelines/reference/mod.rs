@@ -168,7 +168,7 @@ fn records(name: &str, random: &mut ChaCha8Rng) -> Vec<Sent> {
 
 fn shown(record: &TestRecord) -> Made {
     let window = record.header_text(vltava_streams::WINDOW_HEADER);
-    let window = window.map(|window| format!(" {window}")).unwrap_or_default();
+    let window = window.map_or_default(|window| format!(" {window}"));
     let (key, value) = (record.key_text().unwrap_or("-"), record.value_text().unwrap_or("-"));
     (format!("{key}{window}"), record.timestamp.unwrap_or(Timestamp::NONE).0, value.to_owned())
 }
