@@ -1,4 +1,5 @@
-//! Compares the plans of the statements in `statements.txt` with their samples, in each released dialect.
+//! Compares the plans of the statements in `statements.txt` with their samples, in each dialect. Those
+//! in `views.txt` need dialect 3.
 //!
 //! A pipeline is stored as text, so every later release must derive the same plan from it. The file has its
 //! own copies of the statements, because examples and generators change, and a sample must not.
@@ -7,21 +8,25 @@
 //! section NAME                  starts with an empty catalog; the other lines apply to the rest of it
 //! topic NAME PARTITIONS
 //! marked NAME PARTITIONS        a topic that is marked as a table
+//! compacted NAME PARTITIONS     a compacted topic
 //! schema SUBJECT TYPE TEXT
 //! fields TOPIC [a,b]            the fields of its sampled records
 //! key TOPIC a,b                 the fields of their keys
 //! CREATE TABLE …
+//! CREATE VIEW …                 its sample has the types of its columns
+//! CREATE MATERIALIZED VIEW …    the later statements can read it
 //! CREATE PIPELINE …
 //! ```
 //!
-//! A sample has the section, the number of the pipeline in it, the dialect, and a hash of the plan. A
-//! statement that a dialect rejects has none. The plans themselves are written to `target/tmp/sql-plans.txt`:
-//! to see what has changed, compare that file with the one from an earlier commit.
-//! Never delete these samples to record them again: their dialects are released.
+//! A sample has the section, the number of the statement in it, the dialect, and a hash of the plan. A
+//! statement that a dialect rejects has none. In dialect 3, a statement over tables has one for each of two
+//! choices. The plans themselves are written to `target/tmp`, with the names of the files of samples: to see
+//! what has changed, compare such a file with the one from an earlier commit.
+//! Never delete the samples of a released dialect to record them again.
 
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -30,61 +35,132 @@ use vltava_samples::Samples;
 use vltava_schemas::{Schema, SchemaType};
 use vltava_sql::ast::Statement;
 use vltava_sql::{
-    Catalog, DatabaseTable, Declaration, Plan, Sample, StatementOrigin, StoreShape, TopicInfo,
-    Writes, parse,
+    Catalog, Choices, ColumnType, DatabaseTable, Declaration, Plan, Sample, SqlError,
+    StatementOrigin, StoreShape, TopicInfo, View, Writes, parse,
 };
 use vltava_streams::log_access::schemas::Registered;
-use vltava_streams::{Keys, Sink, SinkConnection, SinkError, SinkSource};
+use vltava_streams::{Keys, Sink, SinkConnection, SinkError, SinkSource, Timestamp};
 
 const STATEMENTS: &str = include_str!("statements.txt");
-const DIALECTS: [u16; 2] = [1, 2];
+const VIEWS: &str = include_str!("views.txt");
 
 #[test]
-#[allow(clippy::disallowed_methods, reason = "it writes a report")]
 fn plans_of_stored_statements_match_their_samples() {
-    let mut samples = Samples::new("sql-statements");
-    let mut report = Vec::new();
-    let mut rejected = Vec::new();
-    let mut statements = 0;
-    let mut plans = 0;
-    for section in STATEMENTS.split("\nsection ").skip(1) {
-        let (section, lines) = section.split_once('\n').unwrap();
-        let mut catalog = Stored::default();
-        let mut number = 0;
-        for line in lines.lines().filter(|line| !line.is_empty()) {
-            if !line.starts_with("CREATE PIPELINE") && !line.starts_with("CREATE OR REPLACE") {
-                catalog.apply(line);
-                continue;
-            }
-            number += 1;
-            report.push(format!("\n{line}"));
-            let parsed = parse(line).unwrap_or_else(|it| panic!("{}", it.render(line)));
-            let [Statement::CreatePipeline(create)] = &parsed[..] else { panic!("{line}") };
-            let before = plans;
-            for dialect in DIALECTS {
-                catalog.dialect = dialect;
-                let name = format!("{section}.{number}.{dialect}");
-                match Plan::of_pipeline(create, &catalog) {
-                    Ok(plan) => {
-                        let text = describe(&plan);
-                        samples.bytes(&name, &Sha256::digest(text.as_bytes())[..8]);
-                        report.push(format!("{name}\n{text}"));
-                        plans += 1;
-                    }
-                    Err(error) => report.push(format!("{name} is rejected: {}", error.message)),
+    let mut recorder = Recorder::new("sql-statements");
+    let rejected = recorder.add(STATEMENTS, &[1, 2]);
+    recorder.check(&rejected);
+}
+
+#[test]
+fn plans_of_dialect_3_match_their_samples() {
+    let mut recorder = Recorder::new("sql-dialect-3");
+    // Its types reject some statements of the earlier dialects.
+    recorder.add(STATEMENTS, &[3]);
+    let rejected = recorder.add(VIEWS, &[3]);
+    recorder.check(&rejected);
+}
+
+struct Recorder {
+    format: &'static str,
+    samples: Samples,
+    report: Vec<String>,
+}
+
+impl Recorder {
+    fn new(format: &'static str) -> Self {
+        Self { format, samples: Samples::new(format), report: Vec::new() }
+    }
+
+    /// Adds the statements of a file. Returns those that all these dialects reject.
+    fn add<'a>(&mut self, file: &'a str, dialects: &[u16]) -> Vec<&'a str> {
+        let mut rejected = Vec::new();
+        for section in file.split("\nsection ").skip(1) {
+            let (section, lines) = section.split_once('\n').unwrap();
+            let mut catalog = Stored::default();
+            let mut number = 0;
+            for line in lines.lines().filter(|line| !line.is_empty()) {
+                if !line.starts_with("CREATE") || line.starts_with("CREATE TABLE") {
+                    catalog.apply(line);
+                    continue;
                 }
-            }
-            if plans == before {
-                rejected.push(line);
+                number += 1;
+                self.report.push(format!("\n{line}"));
+                let parsed = parse(line).unwrap_or_else(|it| panic!("{}", it.render(line)));
+                let mut is_accepted = false;
+                for dialect in dialects {
+                    catalog.dialect = *dialect;
+                    let name = format!("{section}.{number}.{dialect}");
+                    match self.add_statement(&name, &parsed[0], &mut catalog) {
+                        Ok(()) => is_accepted = true,
+                        Err(error) => self.report.push(format!("{name} is rejected: {error}")),
+                    }
+                }
+                rejected.extend((!is_accepted).then_some(line));
             }
         }
-        statements += number;
+        rejected
     }
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("sql-plans.txt");
-    std::fs::write(&path, report.join("\n")).unwrap();
-    println!("{statements} statements have {plans} plans: see {}", path.display());
-    assert!(rejected.is_empty(), "no dialect accepts these:\n{}", rejected.join("\n"));
-    samples.check();
+
+    fn add_statement(
+        &mut self,
+        name: &str,
+        statement: &Statement,
+        catalog: &mut Stored,
+    ) -> Result<(), SqlError> {
+        if let Statement::CreateView(create) = statement {
+            let view = View::new(create, Timestamp(0), catalog)?;
+            self.add_text(name, &format!("view {:?}", (&view.columns, &view.inputs)));
+            catalog.views.insert(create.name.text.clone(), view);
+            return Ok(());
+        }
+        let Statement::CreatePipeline(create) = statement else { panic!("{statement:?}") };
+        let small_tables = catalog.topics.keys().cloned().collect();
+        catalog.choices = Choices { width: Some(1), small_tables };
+        let plan = Plan::of_pipeline(create, catalog)?;
+        if catalog.dialect < 3 {
+            self.add_text(name, &describe(&plan));
+            return Ok(());
+        }
+        self.add_text(name, &describe_with_types(&plan));
+        if plan.choices().width.is_some() {
+            catalog.choices = Choices { width: Some(3), small_tables: BTreeSet::new() };
+            let wide = Plan::of_pipeline(create, catalog)?;
+            self.add_text(&format!("{name}.wide"), &describe_with_types(&wide));
+        }
+        if let Some(table) = plan.declaration().filter(|_| plan.writes.is_view) {
+            catalog.topics.insert(table.topic.clone(), TopicInfo { partitions: 1, is_table: true });
+            catalog.tables.push(table.clone());
+        }
+        Ok(())
+    }
+
+    fn add_text(&mut self, name: &str, text: &str) {
+        self.samples.bytes(name, &Sha256::digest(text.as_bytes())[..8]);
+        self.report.push(format!("{name}\n{text}"));
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "it writes a report")]
+    fn check(self, rejected: &[&str]) {
+        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{}.txt", self.format));
+        std::fs::write(&path, self.report.join("\n")).unwrap();
+        println!("the plans are in {}", path.display());
+        assert!(rejected.is_empty(), "no dialect accepts these:\n{}", rejected.join("\n"));
+        self.samples.check();
+    }
+}
+
+/// Like [`describe`], with what only the plans of dialect 3 have.
+fn describe_with_types(plan: &Plan) -> String {
+    let Choices { width, small_tables } = plan.choices();
+    let types = plan.column_types().iter().map(|ty| ty.map(ColumnType::name));
+    let lines = [
+        describe(plan),
+        format!("choices {:?}", (width, small_tables)),
+        format!("views {:?}", (plan.writes.is_view, plan.views().keys().collect::<Vec<_>>())),
+        format!("types {:?}", types.collect::<Vec<_>>()),
+        format!("declares {:?}", plan.declaration().map(ToString::to_string)),
+    ];
+    lines.join("\n")
 }
 
 /// What a plan uses, stores and runs. It has no wording of `EXPLAIN`, which may change.
@@ -127,16 +203,20 @@ struct Stored {
     /// The declarations, the oldest first.
     tables: Vec<Declaration>,
     samples: BTreeMap<String, Sample>,
+    compacted: Vec<String>,
+    views: BTreeMap<String, View>,
+    choices: Choices,
 }
 
 impl Stored {
-    /// Applies a line that is not a pipeline.
+    /// Applies a line that has no sample.
     fn apply(&mut self, line: &str) {
         let mut words = line.splitn(3, ' ');
         let [kind, name, rest] = [(); 3].map(|()| words.next().unwrap_or_default());
         let names = rest.split_terminator(',').map(str::to_owned);
         match kind {
-            "topic" | "marked" => {
+            "topic" | "marked" | "compacted" => {
+                self.compacted.extend((kind == "compacted").then(|| name.to_owned()));
                 let info =
                     TopicInfo { partitions: rest.parse().unwrap(), is_table: kind == "marked" };
                 self.topics.insert(name.to_owned(), info);
@@ -177,15 +257,24 @@ impl Catalog for Stored {
         Ok(self.schemas.iter().rfind(|it| it.0 == subject).map(|it| it.1.clone()))
     }
 
-    /// A statement is stored with a plain declaration of a marked topic.
+    /// A statement is stored with a plain declaration of a marked or compacted topic.
     fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
         let declared = self.tables.iter().rfind(|it| it.name == name || it.topic == name);
-        let is_marked = self.topic(name).is_some_and(|it| it.is_table);
+        let is_marked = self.topic(name).is_some_and(|it| it.is_table)
+            || self.compacted.iter().any(|it| it == name);
         Ok(declared.cloned().or_else(|| is_marked.then(|| Declaration::plain(name))))
     }
 
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
         self.samples.get(topic).filter(|it| !it.fields.is_empty()).cloned().map(Arc::new)
+    }
+
+    fn view(&self, name: &str) -> Result<Option<View>, SqlError> {
+        Ok(self.views.get(name).cloned())
+    }
+
+    fn choices(&self) -> Option<Choices> {
+        Some(self.choices.clone())
     }
 
     fn origin(&self) -> StatementOrigin {
