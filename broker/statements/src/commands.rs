@@ -163,17 +163,8 @@ impl SqlAccess<'_> {
         if create.view.is_none() {
             self.create_outputs(std::mem::take(&mut outputs), false, create, &plan).await?;
         }
-        if dialect > FIRST_DIALECT && plan.reads.iter().all(|it| it.is_table) {
-            let newest = node.controller.newest_image().await.map_err(rejection)?;
-            let table = new.uses.table.as_ref().and_then(|table| newest.topic(table));
-            let layout = table.map(|it| (it.id, it.partitions.len()));
-            let continued = old.filter(|_| !create.rebuild);
-            new.uses.table_layout = continued.map_or(layout, |it| it.uses.table_layout);
-        }
-        new.uses.starts = match old.filter(|_| !create.rebuild) {
-            Some(continued) => continued.uses.starts.clone(),
-            None => self.input_starts(&plan).await,
-        };
+        let continued = old.filter(|_| !create.rebuild).map(|it| &it.uses);
+        self.note_beginning(&mut new, continued, &plan).await.map_err(rejection)?;
         let define =
             async |it: Controller| it.define(self.limited(), (&new, &image), &outputs).await;
         let fence = change.commit(define).await.map_err(rejection)?;
@@ -186,6 +177,27 @@ impl SqlAccess<'_> {
         let notes = notes.chain(self.ignored_schemas(&plan).await);
         let notes = notes.chain(self.await_start(&fence).await).collect();
         Ok(Created::Done { notes, replaces: old.is_some(), fence })
+    }
+
+    /// Records the layout of a statement's table and the starts of its inputs. If it continues with the state
+    /// of another statement, it keeps those of that one.
+    async fn note_beginning(
+        self,
+        new: &mut NewStatement,
+        continued: Option<&Uses>,
+        plan: &Plan,
+    ) -> Result<(), ControlError> {
+        if new.dialect > FIRST_DIALECT && plan.reads.iter().all(|it| it.is_table) {
+            let newest = self.node().controller.newest_image().await?;
+            let table = new.uses.table.as_ref().and_then(|table| newest.topic(table));
+            let layout = table.map(|it| (it.id, it.partitions.len()));
+            new.uses.table_layout = continued.map_or(layout, |it| it.table_layout);
+        }
+        new.uses.starts = match continued {
+            Some(continued) => continued.starts.clone(),
+            None => self.input_starts(plan).await,
+        };
+        Ok(())
     }
 
     /// The notes for the workers that a statement cannot call. They may come later, and so may permissions.
