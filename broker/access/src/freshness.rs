@@ -210,7 +210,7 @@ impl Access {
         let need = Need { arrival: now, max_staleness: Duration::ZERO, after: now.number };
         let verdict = self.await_outcome(topic, need, skips_errors).await;
         let mut warnings = verdict.ok_or_else(|| report::missing(topic))??;
-        warnings.extend(report.orphan());
+        warnings.extend(report.defect());
         Ok(warnings)
     }
 
@@ -267,7 +267,7 @@ impl Access {
                 self.await_entry(&entry, need, tolerance.skips_errors).await?
             }
         };
-        warnings.extend(report.orphan());
+        warnings.extend(report.defect());
         Ok(warnings)
     }
 

@@ -20,8 +20,8 @@ pub(super) struct Graph {
     /// Whether the topic is a materialized view.
     pub(super) is_view: bool,
     pub(super) halt: Option<Halt>,
-    /// One of the topics that no statement writes any more, because its pipeline was dropped.
-    pub(super) orphan: Option<TopicName>,
+    /// One of the topics that no wait can bring up to date.
+    pub(super) defect: Option<(TopicName, Defect)>,
     /// Whether all nodes know the requests of a wait, as they do from cluster version 7 on.
     pub(super) can_wait: bool,
 }
@@ -52,6 +52,15 @@ pub(super) enum Cause {
     Stopped(String),
 }
 
+/// Why the table of a pipeline can differ from its query although no statement is behind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Defect {
+    /// Its pipeline was dropped.
+    Orphaned,
+    /// Its topic was deleted, and its pipeline has written only the later changes to the new one.
+    Recreated,
+}
+
 impl Graph {
     /// The graph of the statements that write a topic, and of all before them.
     pub(super) fn of_topic(image: &MetadataImage, topic: &TopicImage) -> Self {
@@ -70,11 +79,8 @@ impl Graph {
         search.graph.is_view = image.materialized_view(&topic.name).is_some();
         search.add_topic(topic);
         search.add_statements(search.writers_of(&topic.name));
-        let mut orphans = search.graph.topics.iter().filter(|(id, _)| image.is_orphaned_table(*id));
-        search.graph.orphan = orphans.find_map(|(id, _)| {
-            let name = &image.topic_by_id(*id)?.name;
-            search.writers_of(name).is_empty().then(|| name.clone())
-        });
+        let mut topics = search.graph.topics.iter().filter_map(|(id, _)| image.topic_by_id(*id));
+        search.graph.defect = topics.find_map(|it| Some((it.name.clone(), search.defect_of(it)?)));
         search.finish()
     }
 
@@ -156,6 +162,18 @@ impl<'i> Search<'i> {
         let mut writers = self.writers.get(topic).cloned().unwrap_or_default();
         writers.extend(self.routers.iter().filter(|(_, it)| it.uses.writes_to(topic)));
         writers
+    }
+
+    fn defect_of(&self, topic: &TopicImage) -> Option<Defect> {
+        let writers = self.writers_of(&topic.name);
+        if writers.is_empty() {
+            return self.image.is_orphaned_table(topic.id).then_some(Defect::Orphaned);
+        }
+        let has_lost_it = |(_, statement): &Named<'_>| {
+            statement.uses.table.as_deref() == Some(topic.name.as_str())
+                && statement.uses.table_layout.is_some_and(|(id, _)| id != topic.id)
+        };
+        writers.iter().any(has_lost_it).then_some(Defect::Recreated)
     }
 
     fn add_topic(&mut self, topic: &TopicImage) {

@@ -17,7 +17,7 @@ use vltava_sql::{Span, SqlError, SqlState};
 use vltava_streams::REASON_HEADER;
 
 use super::Entry;
-use super::graph::{Cause, Halt};
+use super::graph::{Cause, Defect, Halt};
 use super::round::{Failing, Lag};
 use crate::Access;
 use crate::visible::shows_records;
@@ -79,18 +79,23 @@ impl Report<'_> {
         Err(error(SqlState::ActiveSqlTransaction, message, help))
     }
 
-    /// The warning if the pipeline of the topic, or of a topic before it, was dropped. A view over such a
-    /// table still equals its query, so it only warns too.
-    pub(super) fn orphan(&self) -> Option<String> {
-        let (topic, orphan) = (&self.entry.topic, self.entry.graph.orphan.as_ref()?);
-        let cause = if self.access.metadata().visible_topic(orphan).is_some() {
-            format!(
-                "the pipeline that wrote {orphan} was dropped; a new declaration ends this warning"
-            )
-        } else {
-            "a pipeline on which it depends was dropped".to_owned()
+    /// The warning if the topic, or a table before it, has a [`Defect`]. A view over such a table still
+    /// equals its query, so it only warns too.
+    pub(super) fn defect(&self) -> Option<String> {
+        let (table, defect) = self.entry.graph.defect.as_ref()?;
+        let is_visible = self.access.metadata().visible_topic(table).is_some();
+        let table = if is_visible { table.as_str() } else { "a table on which it depends" };
+        let cause = match defect {
+            Defect::Orphaned => format!(
+                "the pipeline that wrote {table} was dropped; a new declaration ends this warning"
+            ),
+            Defect::Recreated => {
+                format!(
+                    "{table} was deleted, and lacks its older rows until its pipeline is rebuilt"
+                )
+            }
         };
-        Some(format!("{topic} may not be up to date: {cause}"))
+        Some(format!("{} may not be up to date: {cause}", self.entry.topic))
     }
 
     pub(super) fn halted(&self, halt: &Halt) -> Verdict {

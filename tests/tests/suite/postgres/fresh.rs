@@ -9,16 +9,18 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rdkafka::producer::Producer;
 use serde_json::json;
+use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Release, Shared, Suite, Tested,
-    eventually, now_ms, requests,
+    eventually, now_ms, process, requests,
 };
 
 use super::sessions::{TIMEOUT, code, connect, connect_with_notices, hold_row, options, run};
-use crate::suite::BINARY;
 use crate::suite::security::permissions::{ALL, GROUP, READ, Rules, TOPIC};
 use crate::suite::security::{PASSWORD, new_user};
+use crate::suite::statements::life::produce_lines;
+use crate::suite::{BINARY, vltava};
 
 pub(super) fn add(suite: &mut Suite) {
     let broker = &Shared::new(2, || {
@@ -27,11 +29,12 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, view_that_cannot_be_fresh_fails_and_says_why);
     suite.add_with(broker, failing_rows_fail_each_view_that_does_not_skip_them);
     suite.add_with(broker, output_of_a_pipeline_warns_of_all_before_it);
-    suite.add_with(broker, table_of_a_dropped_pipeline_warns_until_it_is_declared);
+    suite.add_with(broker, table_that_has_lost_its_pipeline_or_its_rows_warns);
     suite.add_with(broker, view_is_not_read_without_the_writes_of_its_transaction);
     suite.add_with(broker, flush_and_own_writes_wait_for_an_open_transaction).takes(2, 30);
     suite.add_with(broker, session_reads_its_row_behind_the_commits_of_others).takes(2, 20);
     suite.add(read_only_warns_before_finalizing).takes(2, 20);
+    suite.add(scan_has_a_row_that_is_compacted_while_it_waits).takes(2, 40);
     suite.add(chain_of_views_has_each_write_at_once).takes(3, 60);
 }
 
@@ -202,7 +205,7 @@ fn output_of_a_pipeline_warns_of_all_before_it(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn table_of_a_dropped_pipeline_warns_until_it_is_declared(broker: &Broker) -> Tested {
+fn table_that_has_lost_its_pipeline_or_its_rows_warns(broker: &Broker) -> Tested {
     let mut owner = Owner::new(broker)?;
     create_pipelines(&mut owner, "gone", "repartition = true")?;
     owner.execute("INSERT INTO gone VALUES (2, 2); FLUSH gone_copy; DROP PIPELINE gone_up")?;
@@ -213,6 +216,13 @@ fn table_of_a_dropped_pipeline_warns_until_it_is_declared(broker: &Broker) -> Te
     }
     owner.execute("CREATE OR REPLACE TABLE gone_ratios (id int PRIMARY KEY, ratio numeric)")?;
     assert_eq!(owner.rows("SELECT ratio FROM gone_copy")?, ["3"]);
+
+    // A pipeline creates its table again, but writes only the later changes to it.
+    requests::delete_topic(&mut RawClient::connect(broker.bootstrap())?, "gone_copy")?;
+    owner.execute("INSERT INTO gone_ratios VALUES (3, 2)")?;
+    eventually("the table exists", || Ok(owner.execute("FLUSH gone_copy").is_ok()))?;
+    let (rows, warning) = owner.read("SELECT ratio FROM gone_copy")?;
+    assert!(rows == ["2"] && warning.contains("gone_copy was deleted"), "{warning}");
     Ok(())
 }
 
@@ -279,6 +289,39 @@ fn flush_and_own_writes_wait_for_an_open_transaction(broker: &Broker) -> Tested 
     producer.commit_transaction(TIMEOUT)?;
     assert_eq!(other.rows("FLUSH counted; SELECT n FROM counted")?, ["2"]);
     assert_eq!(writer.rows("SELECT count(*) FROM blocked")?, ["2"]);
+    Ok(())
+}
+
+fn scan_has_a_row_that_is_compacted_while_it_waits() -> Tested {
+    const ROWS: usize = 4000;
+    let options = BrokerOptions::new(BINARY).postgres().set("log.cleaner.backoff.ms", "50");
+    let broker = Broker::start(options)?;
+    let configs = [
+        ("cleanup.policy", "compact"),
+        ("max.compaction.lag.ms", "1"),
+        ("min.cleanable.dirty.ratio", "0"),
+    ];
+    let topic =
+        requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &configs)?;
+    let line = |key: usize| format!("{key}|{{\"note\":\"{}\"}}\n", "x".repeat(1000));
+    produce_lines(&broker, &topic, &(0..ROWS).map(line).collect::<String>())?;
+    let quota = |arguments: &str| -> Tested {
+        let mut command = vltava();
+        command.arg("quota").args(arguments.split(' ')).env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+        process::succeed(&mut command, b"", TIMEOUT).map(drop)
+    };
+    // The scan waits after its second read, which leaves about half of the records.
+    quota("set --client-id postgres consumer_byte_rate=1")?;
+    let (mut client, notices) = connect_with_notices(&broker, "anyone")?;
+    let select = format!("SELECT count(*) FROM TABLE(\"{topic}\")");
+    let scan = std::thread::spawn(move || run(&mut client, &select));
+    assert_eq!(notices.recv_timeout(TIMEOUT)?, "the quota consumer_byte_rate slows this down");
+    produce_lines(&broker, &topic, &line(ROWS - 500))?;
+    eventually("the old record is removed", || {
+        Ok(read_topic(broker.bootstrap(), &topic, 1)?[0].len() == ROWS)
+    })?;
+    quota("delete --client-id postgres")?;
+    assert_eq!(scan.join().map_err(|_| "the scan has panicked")??, [ROWS.to_string()]);
     Ok(())
 }
 
