@@ -83,6 +83,7 @@ const COLUMNS_MAX: usize = 2000;
 /// `WITH` repeat expressions, so the length of the text does not bound this.
 const WORK_MAX: usize = 1 << 20;
 const TYPE_BYTES_PER_WORK: usize = 16;
+const PAIRS_PER_WORK: usize = 32;
 /// Longer descriptions of columns and stores end with a hash.
 const TEXT_BYTES_MAX: usize = 300;
 /// The same for the names of stores, which become part of the names of topics.
@@ -540,6 +541,13 @@ impl<'a> Binder<'a> {
                 .with_state(SqlState::ProgramLimitExceeded));
         }
         Ok(())
+    }
+
+    /// Counts the work of placing conditions, each of which can examine all relations at each join. Up to
+    /// [`RELATIONS_MAX`], the number of conditions bounds that well enough.
+    fn charge_conditions(&mut self, span: Span, count: usize) -> Result<(), SqlError> {
+        let pairs = self.relations.pow(2).saturating_sub(RELATIONS_MAX.pow(2));
+        if pairs == 0 { Ok(()) } else { self.charge(span, count * pairs / PAIRS_PER_WORK) }
     }
 
     /// Checks the limits, with this many more columns.

@@ -168,6 +168,7 @@ impl Binder<'_> {
             return Ok(Rows { node: Node::new(Source::Weighted(recent), span), ..rows });
         }
         rows = self.join_subqueries_of_condition(rows, &mut program)?;
+        self.charge_conditions(span, 1)?;
         if self.rules.filters_right_side {
             rows.node.filter_right_side(&program, &text, &self.columns);
         }

@@ -361,10 +361,8 @@ impl<'e> Joining<'e> {
     /// The side whose columns a program reads, if it reads only one.
     fn side_of(&self, binder: &Binder<'_>, program: &Program) -> Option<usize> {
         program.slots().next()?;
-        self.sides.iter().position(|side| {
-            let slots = side.rows.node.slots(&binder.columns);
-            program.slots().all(|slot| slots.contains(&slot))
-        })
+        let read = program.slots().collect();
+        self.sides.iter().position(|side| side.rows.node.has_slots(&read, &binder.columns))
     }
 
     /// Two expressions by side, if each is of another one, and whether that has swapped them.
@@ -470,6 +468,7 @@ impl<'e> Joining<'e> {
         is_pushable: [bool; 2],
     ) -> Result<Vec<(Program, String)>, SqlError> {
         let mut rest = Vec::new();
+        binder.charge_conditions(self.span, self.others.len())?;
         for condition in std::mem::take(&mut self.others) {
             let (program, text) = self.names(binder).program(condition)?;
             match self.side_of(binder, &program).filter(|side| is_pushable[*side]) {

@@ -300,9 +300,8 @@ impl<'a> Binder<'a> {
     ) -> Result<Rows, SqlError> {
         let mut texts = Vec::new();
         for condition in conditions {
-            let has = |side: &Rows, needs: &Slots| needs.is_subset(&side.node.slots(&self.columns));
             if kind != TableJoinKind::Full
-                && has(&right, &self.subqueries.needs(&condition.program))
+                && right.node.has_slots(&self.subqueries.needs(&condition.program), &self.columns)
             {
                 right = self.restrict_without_workers(right, condition)?;
                 continue;

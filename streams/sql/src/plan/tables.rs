@@ -230,7 +230,7 @@ impl Binder<'_> {
     /// Returns whether the source has taken the condition.
     fn push_into(&mut self, source: &mut Source, condition: Program, text: &str) -> bool {
         let read: Slots = condition.slots().collect();
-        let has = |node: &Node| read.is_subset(&node.slots(&self.columns));
+        let has = |node: &Node| node.has_slots(&read, &self.columns);
         let is_in = |key: &[Slot]| !key.is_empty() && read.iter().all(|slot| key.contains(slot));
         // A function could tell 1.50 from 1.5, and so remove only a part of a group.
         let is_plain = condition.comparison().is_some_and(|comparison| {

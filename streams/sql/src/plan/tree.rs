@@ -575,35 +575,6 @@ impl Node {
         Self { source: Box::new(source), ops: Vec::new(), span }
     }
 
-    /// The slots that have values after this node.
-    pub(crate) fn slots(&self, columns: &[Column]) -> Slots {
-        let with_members = |slot: Slot| {
-            std::iter::once(slot).chain(columns[slot].members.iter().map(|(_, member)| *member))
-        };
-        let mut slots: Slots = match &*self.source {
-            Source::Nothing => Slots::new(),
-            Source::Scan { record, .. } => with_members(*record).collect(),
-            Source::Union { slots, .. } => slots.iter().copied().flat_map(with_members).collect(),
-            Source::Timed { input, .. } | Source::Upserts(Upserts { input, .. }) => {
-                input.slots(columns)
-            }
-            Source::Weighted(weighted) => weighted.slots(columns),
-            Source::Aggregation(Aggregation { input, aggregates, window, .. }) => {
-                let results = aggregates.iter().map(|call| call.result);
-                let bounds = window.iter().flat_map(|window| [window.start, window.end]);
-                input.key.slots.iter().copied().chain(results).chain(bounds).collect()
-            }
-            Source::Special { special, .. } => special.slots(columns),
-            Source::Dedup { input, .. } => input.node.slots(columns),
-            Source::Top(top) => {
-                top.input.node.slots(columns).into_iter().chain([top.place]).collect()
-            }
-            Source::Join(join) => &join.left.node.slots(columns) | &join.right.node.slots(columns),
-        };
-        slots.extend(self.ops.iter().filter_map(Op::result).flat_map(with_members));
-        slots
-    }
-
     /// The slot from which this node takes the time of its records, if it does.
     pub(crate) fn event_time(&self) -> Option<Slot> {
         if let Source::Timed { time, .. } = *self.source { Some(time) } else { None }
@@ -635,7 +606,7 @@ impl Node {
             && !join.keeps_left
             && !read.is_empty()
             && !self.ops.iter().any(|op| matches!(op, Op::Filter(_) | Op::Unnest { .. }))
-            && read.is_subset(&join.right.node.slots(columns))
+            && join.right.node.has_slots(&read, columns)
         {
             join.store.filters.push(text.to_owned());
             join.right.node.filter(condition.lenient(), text, columns);
@@ -654,7 +625,7 @@ impl Node {
             && !join.keeps_right
             && !read.is_empty()
             && !self.ops.iter().any(is_before)
-            && read.is_subset(&join.left.node.slots(columns))
+            && join.left.node.has_slots(&read, columns)
         {
             if join.method.gives_table() {
                 join.store.shape = format!("{} WHERE {text}", join.store.shape);

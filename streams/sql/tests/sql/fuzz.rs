@@ -44,7 +44,6 @@ pub(crate) fn cases(default: u64) -> u64 {
 
 /// Parses, binds and runs a text. Returns whether it has run.
 fn exercise(cluster: &Cluster, text: &str) -> bool {
-    is_complete(text);
     let ran = parse(text).and_then(|statements| {
         for statement in &statements {
             let Some(plan) = cluster.plan(statement)? else { continue };
@@ -178,7 +177,8 @@ fn mutated_statements_and_records_get_results_or_errors() {
                 }
             }
             describer.finish();
-            match catch_unwind(AssertUnwindSafe(|| exercise(&cluster, &text))) {
+            let both = || (is_complete(&text), exercise(&cluster, &text)).1;
+            match catch_unwind(AssertUnwindSafe(both)) {
                 Ok(has_run) => ran += u64::from(has_run),
                 Err(_) => failures.push(format!("seed {seed}: {text}")),
             }
@@ -232,9 +232,10 @@ fn deep_and_long_statements_run_or_are_rejected() {
             let text =
                 |depth| [start, &open.repeat(depth), core, &close.repeat(depth), end].concat();
             let most = (TEXT_BYTES_MAX - text(0).len()) / (open.len() + close.len());
-            let depths = || (1..26).chain([31, 32, 62, 63, 64, 499, 501, most, most + 1]);
+            let depths = || (1..26).chain([31, 32, 62, 63, 64, 499, 501, most]);
             let deepest = depths().take_while(|depth| exercise(&cluster, &text(*depth))).last();
             assert!(deepest.is_some_and(|it| it < most), "{} runs up to {deepest:?}", text(1));
+            assert!(!exercise(&cluster, &text(most + 1)));
             for depth in depths().filter(|depth| Some(*depth) > deepest) {
                 exercise(&cluster, &text(depth));
                 // An error at the bottom makes a parser that backtracks try all ways to get there.

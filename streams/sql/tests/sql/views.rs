@@ -122,7 +122,7 @@ fn wrong_uses_have_their_codes() {
 #[test]
 fn nested_views_reach_a_limit_before_the_end_of_the_stack() {
     let deep = format!("{}(SELECT max(id) FROM @){}", "1 + ".repeat(3), " + 1".repeat(50));
-    let joins: Vec<_> = (0..20).map(|it| format!("LEFT JOIN t t{it} ON t{it}.id = v.id")).collect();
+    let joins: Vec<_> = (0..48).map(|it| format!("LEFT JOIN t t{it} ON t{it}.id = v.id")).collect();
     let shapes = [
         "SELECT id FROM @".to_owned(),
         "SELECT DISTINCT id + 1 AS id FROM @ GROUP BY id ORDER BY 1 LIMIT 5".to_owned(),
@@ -150,4 +150,22 @@ fn nested_views_reach_a_limit_before_the_end_of_the_stack() {
         }
     };
     std::thread::Builder::new().stack_size(2 << 20).spawn(test).unwrap().join().unwrap();
+}
+
+/// Views multiply the conditions that one text can have, and the joins that each of them can pass.
+#[test]
+fn many_conditions_on_many_relations_take_too_much_work() {
+    let mut cluster = cluster();
+    let union =
+        |input: &str, count| vec![format!("SELECT id FROM {input}"); count].join(" UNION ALL ");
+    let conditions = ["b"; 450].join(" AND ");
+    for text in [
+        format!("CREATE VIEW small AS {}", union("t", 30)),
+        format!("CREATE VIEW large AS SELECT count(*) > 0 AS b FROM ({}) u", union("small", 7)),
+        format!("CREATE VIEW tested AS SELECT b FROM large WHERE {conditions}"),
+    ] {
+        define(&mut cluster, &text).unwrap();
+    }
+    let error = plan(&cluster, &format!("SELECT b FROM tested WHERE {conditions}")).unwrap_err();
+    assert_eq!(error.message, "the statement takes too much work to plan");
 }

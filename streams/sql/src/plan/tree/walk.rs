@@ -8,6 +8,53 @@ use super::{Aggregation, Column, JoinMethod, Node, Op, Reading, Slot, Slots, Sou
 use crate::expr::Program;
 
 impl Node {
+    /// The slots that have values after this node.
+    pub(crate) fn slots(&self, columns: &[Column]) -> Slots {
+        let mut all = Vec::new();
+        self.each_slot(columns, &mut |slot| all.push(slot));
+        all.into_iter().collect()
+    }
+
+    /// Whether all these slots are among them. A condition asks this at each join that it passes.
+    pub(crate) fn has_slots(&self, wanted: &Slots, columns: &[Column]) -> bool {
+        let mut missing = wanted.clone();
+        self.each_slot(columns, &mut |slot| _ = missing.remove(&slot));
+        missing.is_empty()
+    }
+
+    /// Visits each of them at least once.
+    fn each_slot(&self, columns: &[Column], each: &mut dyn FnMut(Slot)) {
+        let with_members = |slot: Slot, each: &mut dyn FnMut(Slot)| {
+            each(slot);
+            columns[slot].members.iter().for_each(|(_, member)| each(*member));
+        };
+        self.ops.iter().filter_map(Op::result).for_each(|slot| with_members(slot, each));
+        match &*self.source {
+            Source::Nothing => {}
+            Source::Scan { record, .. } => with_members(*record, each),
+            Source::Union { slots, .. } => slots.iter().for_each(|slot| with_members(*slot, each)),
+            Source::Timed { input, .. } | Source::Upserts(Upserts { input, .. }) => {
+                input.each_slot(columns, each);
+            }
+            Source::Weighted(weighted) => weighted.each_slot(columns, each),
+            Source::Aggregation(Aggregation { input, aggregates, window, .. }) => {
+                let results = aggregates.iter().map(|call| call.result);
+                let bounds = window.iter().flat_map(|window| [window.start, window.end]);
+                input.key.slots.iter().copied().chain(results).chain(bounds).for_each(each);
+            }
+            Source::Special { special, .. } => special.slots(columns).into_iter().for_each(each),
+            Source::Dedup { input, .. } => input.node.each_slot(columns, each),
+            Source::Top(top) => {
+                each(top.place);
+                top.input.node.each_slot(columns, each);
+            }
+            Source::Join(join) => {
+                join.left.node.each_slot(columns, each);
+                join.right.node.each_slot(columns, each);
+            }
+        }
+    }
+
     /// Whether its rows have weights.
     pub(crate) fn is_weighted(&self) -> bool {
         match &*self.source {
@@ -141,30 +188,32 @@ impl Op {
 }
 
 impl Weighted {
-    /// The slots that have values after it.
-    pub(super) fn slots(&self, columns: &[Column]) -> Slots {
-        let (mut slots, more) = match self {
+    /// Visits the slots that have values after it.
+    fn each_slot(&self, columns: &[Column], each: &mut dyn FnMut(Slot)) {
+        match self {
             Self::Source(TableSource { input, .. }) | Self::Changes(TableChanges { input, .. }) => {
-                return input.slots(columns);
+                input.each_slot(columns, each);
             }
-            Self::Recent(recent) => return recent.input.slots(columns),
-            Self::Join(join) => match join.kind {
-                TableJoinKind::Mark(mark) => (join.inputs[0].slots(columns), Slots::from([mark])),
-                _ => (join.inputs[0].slots(columns), join.inputs[1].slots(columns)),
-            },
-            Self::Group(group) => (
-                group.key.iter().copied().collect(),
-                group.aggregates.iter().map(|it| it.result).collect(),
-            ),
+            Self::Recent(recent) => recent.input.each_slot(columns, each),
+            Self::Join(join) => {
+                join.inputs[0].each_slot(columns, each);
+                match join.kind {
+                    TableJoinKind::Mark(mark) => each(mark),
+                    _ => join.inputs[1].each_slot(columns, each),
+                }
+            }
+            Self::Group(group) => {
+                let results = group.aggregates.iter().map(|it| it.result);
+                group.key.iter().copied().chain(results).for_each(each);
+            }
             Self::Subtotals(it) => {
-                (it.key().into_iter().collect(), it.aggregates.iter().map(|it| it.input).collect())
+                it.key().into_iter().chain(it.aggregates.iter().map(|it| it.input)).for_each(each);
             }
             Self::Over(over) => {
-                (over.input.slots(columns), over.calls.iter().map(|it| it.result).collect())
+                over.input.each_slot(columns, each);
+                over.calls.iter().map(|it| it.result).for_each(each);
             }
-        };
-        slots.extend(more);
-        slots
+        }
     }
 
     /// Its inputs and its store.
