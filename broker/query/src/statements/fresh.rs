@@ -38,8 +38,12 @@ impl<'a> Runner<'a> {
         if names.is_empty() {
             topics.extend(self.session.access().outputs_of_statements());
         }
+        // Each name is bound like a query, so a repeated one must not be bound again.
+        let mut bound = BTreeSet::new();
         for name in names {
-            topics.extend(self.topics_behind(name)?);
+            if bound.insert(self.table_name(name)?.text) {
+                topics.extend(self.topics_behind(name)?);
+            }
         }
         let uncommitted = self.uncommitted();
         topics.iter().try_for_each(|topic| self.flush_topic(topic, uncommitted))?;
