@@ -254,11 +254,11 @@ impl Site {
         Ok(value.ok_or_else(|| format!("{topic} has no {key}"))?)
     }
 
-    /// Whether new statements have dialect 3. A cluster that an older release has founded keeps dialect 2.
-    /// Node 1 must run.
+    /// Whether new statements have dialect 3. A cluster that an older release has founded keeps dialect 2,
+    /// but its setting shows that only after finalizing. Node 1 must run.
     pub(super) fn has_third_dialect(&self) -> Tested<bool> {
         let dialect = describe(&self.addresses[0].plain, BROKER_RESOURCE, "1", "sql.dialect")?;
-        Ok(dialect.is_some_and(|it| it == "3"))
+        Ok(self.has_new_features() && dialect.is_some_and(|it| it == "3"))
     }
 
     /// The result of ListOffsets.

@@ -12,13 +12,13 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::value::RawValue;
-use vltava_tests::harness::{Broker, BrokerOptions, Tested, rounds, seed};
+use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, requests, rounds, seed};
 
+use super::history;
 use super::materialized::{self, CAN_FAIL, KEYLESS};
 use super::random::COLUMNS;
 use super::statements::{generate_from, ours, theirs};
 use super::typed::{self, ANY_SPELLING, Read};
-use super::{Checked, history};
 use crate::suite::BINARY;
 use crate::suite::databases::server::{Kind, Server};
 
@@ -26,6 +26,8 @@ use crate::suite::databases::server::{Kind, Server};
 const ROUNDS: usize = 3;
 /// The number of keys of each table.
 const KEYS: usize = 6;
+/// The partitions of each table and stream.
+const PARTITIONS: i32 = 2;
 /// The test ends after this many models have failed.
 const FAILED_MAX: usize = 20;
 
@@ -34,11 +36,13 @@ pub(crate) fn chains_of_views_equal_postgresql() -> Tested {
     let mut oracle = Client::connect(&server.address("postgres"), NoTls)?;
     oracle
         .batch_execute("SET jit = off; SET timezone = 'UTC'; CREATE VIEW clock AS SELECT now()")?;
-    let options = BrokerOptions::new(BINARY).postgres().set("num.partitions", "2");
+    let options = BrokerOptions::new(BINARY).postgres().set("log.durability", "page-cache");
+    let options = options.set("num.partitions", &PARTITIONS.to_string());
     // On a busy machine, tasks with a low priority could exceed the time limit of a read.
     let broker = Broker::start(options.set("streams.niceness", "0"))?;
     let port = Client::connect(&format!("postgres://any@{}/vltava", broker.postgres()?), NoTls)?;
-    let mut systems = Systems { port, oracle, script: Vec::new() };
+    let kafka = RawClient::connect(broker.bootstrap())?;
+    let mut systems = Systems { port, kafka, oracle, script: Vec::new() };
 
     let (models, begun) = (u64::from(rounds(10)), Instant::now());
     let (mut failed, mut with_rows) = (Vec::new(), 0);
@@ -48,11 +52,12 @@ pub(crate) fn chains_of_views_equal_postgresql() -> Tested {
         match systems.run(&model, &mut random) {
             Ok(has_rows) => with_rows += u64::from(has_rows),
             Err(error) => {
+                let error = error.message().unwrap_or_default();
                 println!("seed {seed}:\n{};\n{error}\n", systems.script.join(";\n"));
                 failed.push(seed);
             }
         }
-        systems.drop_all(&model).map_err(|error| format!("seed {seed}: {error}"))?;
+        systems.drop_all(&model).map_err(|error| format!("seed {seed}: {error:?}"))?;
         if failed.len() == FAILED_MAX {
             break;
         }
@@ -105,16 +110,6 @@ impl Model {
         self.views.iter().any(|view| view.query.contains(comment))
     }
 
-    fn declaration(&self, table: &str) -> String {
-        if self.is_typed {
-            typed::declaration(table)
-        } else if is_stream(table) {
-            format!("CREATE TABLE {table} ({})", COLUMNS.replace(" PRIMARY KEY", ""))
-        } else {
-            format!("CREATE TABLE {table} ({COLUMNS})")
-        }
-    }
-
     /// The columns of a random row, with their literals.
     fn row(&self, key: usize, random: &mut ChaCha8Rng) -> BTreeMap<String, String> {
         let json = if self.is_typed {
@@ -136,9 +131,14 @@ impl Model {
             let table = *self.tables.choose(random).unwrap();
             let row = self.row(random.random_range(0..KEYS), random);
             let delete = format!("DELETE FROM {table} WHERE k = {}", row["k"]);
+            let target = if is_stream(table) {
+                format!("«{table}_records¦{table}»")
+            } else {
+                table.into()
+            };
             let (columns, values): (Vec<_>, Vec<_>) = row.into_iter().unzip();
             let insert = format!(
-                "INSERT INTO {table} ({}) VALUES ({})",
+                "INSERT INTO {target} ({}) VALUES ({})",
                 columns.join(", "),
                 values.join(", ")
             );
@@ -176,9 +176,10 @@ fn cut(mut queries: Vec<String>, seed: u64, random: &mut ChaCha8Rng) -> Vec<View
     views
 }
 
-/// A connection to each system.
+/// The connections to both systems.
 struct Systems {
     port: Client,
+    kafka: RawClient,
     oracle: Client,
     /// What Vltava has received for the current model.
     script: Vec<String>,
@@ -186,10 +187,10 @@ struct Systems {
 
 impl Systems {
     /// Returns whether the last view had any rows.
-    fn run(&mut self, model: &Model, random: &mut ChaCha8Rng) -> Checked<bool> {
+    fn run(&mut self, model: &Model, random: &mut ChaCha8Rng) -> Tested<bool> {
         self.script.clear();
         for table in &model.tables {
-            self.execute(&model.declaration(table))?;
+            self.create_table(model, table)?;
         }
         self.execute(&model.changes(random))?;
         for view in &model.views {
@@ -211,14 +212,34 @@ impl Systems {
     }
 
     /// Runs statements that must succeed in both systems.
-    fn execute(&mut self, text: &str) -> Checked {
+    fn execute(&mut self, text: &str) -> Tested {
         self.script.push(ours(text));
         self.oracle.batch_execute(&theirs(text)).map_err(|it| format!("PostgreSQL: {it:?}"))?;
         Ok(self.port.batch_execute(&ours(text)).map_err(|it| format!("{it:?}"))?)
     }
 
+    /// In Vltava, a stream is a topic without a declaration, and a plain view gives it its types.
+    fn create_table(&mut self, model: &Model, table: &str) -> Tested {
+        if model.is_typed {
+            return self.execute(&typed::declaration(table));
+        }
+        if !is_stream(table) {
+            return self.execute(&format!("CREATE TABLE {table} ({COLUMNS})"));
+        }
+        let topic = format!("{table}_records");
+        let created =
+            self.kafka.call(7, &requests::create_topic_request(&topic, PARTITIONS, &[]))?;
+        assert_eq!(created.topics[0].error_code, 0, "{created:?}");
+        let columns = COLUMNS.replace(" PRIMARY KEY", "");
+        let casts: Vec<_> = columns.split(", ").map(|it| it.replace(' ', "::")).collect();
+        self.execute(&format!(
+            "CREATE «VIEW {table} AS SELECT {} FROM {topic}¦TABLE {table} ({columns})»",
+            casts.join(", ")
+        ))
+    }
+
     /// Returns false if the view is rightly rejected.
-    fn create(&mut self, model: &Model, view: &View) -> Checked<bool> {
+    fn create(&mut self, model: &Model, view: &View) -> Tested<bool> {
         let View { name, partitions, query } = view;
         let plain = format!("CREATE VIEW {name} AS {query}");
         let text = ours(&partitions.map_or(plain.clone(), |count| {
@@ -236,15 +257,23 @@ impl Systems {
     }
 
     /// Returns whether any rows were compared.
-    fn compare(&mut self, model: &Model, view: &View) -> Checked<bool> {
+    fn compare(&mut self, model: &Model, view: &View) -> Tested<bool> {
         self.script.push(format!("SELECT * FROM {}", view.name));
         let found = read(&mut self.port, model, view);
         check(model, &found, &read(&mut self.oracle, model, view))?;
         Ok(found.is_ok_and(|(_, rows)| !rows.is_empty()))
     }
 
-    fn drop_all(&mut self, model: &Model) -> Checked {
-        self.execute(&format!("DROP TABLE IF EXISTS {} CASCADE", model.tables.join(", ")))
+    fn drop_all(&mut self, model: &Model) -> Tested {
+        for table in &model.tables {
+            if is_stream(table) {
+                self.execute(&format!("DROP «VIEW¦TABLE» {table} CASCADE"))?;
+                requests::delete_topic(&mut self.kafka, &format!("{table}_records"))?;
+            } else {
+                self.execute(&format!("DROP TABLE {table} CASCADE"))?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -253,7 +282,7 @@ fn read(client: &mut Client, model: &Model, view: &View) -> Read {
     typed::read(client, &format!("SELECT * FROM {} {comment}", view.name), None)
 }
 
-fn check(model: &Model, found: &Read, expected: &Read) -> Checked {
+fn check(model: &Model, found: &Read, expected: &Read) -> Tested {
     let state = |read: &Read| Some(read.as_ref().err()?.code()?.code().to_owned());
     let is_of_a_row = |read: &Read| state(read).is_some_and(|it| ["21", "22"].contains(&&it[..2]));
     let is_right = match (found, expected) {
