@@ -300,9 +300,8 @@ pub(super) fn check_topic(
         return Err(ViewRejection::ViewName(view.to_owned()));
     }
     let Some(topic) = image.topic(name) else { return Ok(()) };
-    let Some(result) = image.materialized_view(name).and_then(|it| it.uses.result.as_ref()) else {
-        return Ok(());
-    };
+    let owner = image.view_owning(name).and_then(|view| image.materialized_view(view));
+    let Some(result) = owner.and_then(|it| it.uses.result.as_ref()) else { return Ok(()) };
     // A topic that validates schemas would reject the rows of the view. One that is restored empty would
     // lack rows that the state of the view has.
     let others =

@@ -511,11 +511,9 @@ impl Relation {
         let count =
             |name: &Name| self.items.iter().filter(|it| it.0.as_ref() == Some(&name.text)).count();
         names.iter().find(|name| count(name) > 1).map_or(Ok(()), |Name { text, span }| {
-            Err(SqlError::new(
-                *span,
-                format!("two columns are called {text}"),
-                "choose another name",
-            ))
+            let message = format!("two columns are called {text}");
+            let error = SqlError::new(*span, message, "choose another name");
+            Err(error.with_state(SqlState::DuplicateColumn))
         })
     }
 }

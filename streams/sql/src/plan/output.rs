@@ -279,6 +279,12 @@ impl Binder<'_> {
         if let Some(topic) =
             others().find(|topic| target.is_some_and(|it| it.text == **topic) || is_table(topic))
         {
+            if create.view.is_some() {
+                let message =
+                    format!("a table has the name {topic}, which the view needs for errors");
+                return Err(SqlError::new(create.name.span, message, "choose another name")
+                    .with_state(SqlState::DuplicateTable));
+            }
             let message = format!("{topic} cannot take the records that fail or are late");
             return Err(SqlError::new(create.name.span, message, "give them a topic of their own"));
         }

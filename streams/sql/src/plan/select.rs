@@ -17,7 +17,7 @@ use super::tree::{Column, Key, KeyForm, Node, Op, Slot, SortKey, Source, Top};
 use super::workers::Before;
 use super::{Binder, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{BinaryOperator, Expr, ExprKind, OrderBy, Over, Query, Select, SelectItem};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Program, children};
 
 /// The most rows that `row_number()` or `LIMIT` keeps for one key.
@@ -468,11 +468,9 @@ impl Projection {
             }
             Some(other) if other.is_implicit == item.is_implicit => {
                 let message = format!("two columns are called {}", item.name.unwrap_or_default());
-                return Err(SqlError::new(
-                    item.span,
-                    message,
-                    "give one of them another name, with AS",
-                ));
+                let help = "give one of them another name, with AS";
+                let error = SqlError::new(item.span, message, help);
+                return Err(error.with_state(SqlState::DuplicateColumn));
             }
             Some(other) if other.is_implicit => *other = item,
             Some(_) => {}

@@ -104,6 +104,8 @@ fn wrong_uses_have_their_codes() {
     for (text, code) in [
         ("CREATE VIEW w AS SELECT id FROM missing", "42P01"),
         ("CREATE VIEW w AS SELECT missing FROM v", "42703"),
+        ("CREATE VIEW w AS SELECT id, 1 AS id FROM v", "42701"),
+        ("CREATE VIEW w (a, a) AS SELECT id, 1 FROM v", "42701"),
         ("CREATE VIEW w AS SELECT id FROM v WHERE id = $1", "42P02"),
         ("CREATE VIEW w AS SELECT id FROM TABLE(v)", "42809"),
         ("CREATE VIEW w WITH (security_barrier = true) AS SELECT id FROM v", "0A000"),

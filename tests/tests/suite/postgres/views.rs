@@ -218,6 +218,7 @@ fn only_a_materialized_view_changes_its_topic(broker: &Broker) -> Tested {
         "DROP PIPELINE own_m",
         "DROP INDEX ON own_m",
         "DROP TABLE own_m",
+        "CREATE TABLE own_e (id integer PRIMARY KEY) WITH (topic = 'own_m.errors')",
     ] {
         check_errors(&mut client, &[(text, "42809")]);
     }
@@ -240,9 +241,11 @@ fn failed_or_canceled_create_leaves_nothing(broker: &Broker) -> Tested {
         "CREATE TABLE source (id integer PRIMARY KEY); INSERT INTO source VALUES (0), (1); COMMIT;
          CREATE MATERIALIZED VIEW before AS SELECT id FROM source",
     )?;
+    run(&mut client, r#"CREATE TABLE "taken.errors" (id integer PRIMARY KEY)"#)?;
     let create = |query| format!("CREATE MATERIALIZED VIEW undone AS {query}");
     for (text, expected) in [
         (create("SELECT missing FROM source"), "42703"),
+        ("CREATE MATERIALIZED VIEW taken AS SELECT id FROM source".to_owned(), "42P07"),
         ("CREATE MATERIALIZED VIEW \"undone!\" AS SELECT id FROM source".to_owned(), "42602"),
         (create("SELECT id, 1 / id AS q FROM source"), "22012"),
     ] {

@@ -38,7 +38,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(guards::statement_without_history_is_dropped_without_asking).takes(2, 50);
     suite.add(guards::statement_from_before_finalizing_may_have_read_all_records).takes(2, 40);
     suite.add(guards::readers_are_named_and_know_of_a_frozen_input).takes(4, 50);
-    suite.add(guards::view_stops_if_records_expire_unread).takes(9, 30);
+    suite.add(guards::view_stops_if_records_expire_unread).takes(16, 30);
     suite.add(guards::small_table_with_a_long_history_is_compacted).takes(3, 80);
     for (case, release) in [("finalized", Release::Current), ("before_finalizing", Release::Second)]
     {

@@ -319,6 +319,7 @@ fn clients_cannot_change_the_topic_of_a_view_or_take_its_name() {
         cluster.commit(|image, _, _| vec![begin_drop(image, "m")]),
         cluster.commit(|image, _, _| vec![define_limited(image, None, &routed)]),
         cluster.configure("m", "cleanup.policy", set("delete")),
+        cluster.configure("m.errors", "cleanup.policy", set("compact")),
         cluster.configure("m", "backup.enable", set("false")),
         cluster.configure("m", TABLE, set(&declaration("m"))),
         cluster.configure("t", TABLE, set(&declaration("v"))),
