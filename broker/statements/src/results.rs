@@ -134,8 +134,8 @@ impl SqlAccess<'_> {
         let mut notes = Vec::new();
         if result.is_some_and(|it| it.columns().next().is_some()) && change.new.is_none() {
             notes.push(format!(
-                "Warning: {table} has other rows or another writer, so it does not get the types of this \
-                 result. Its readers take its times for texts, unless you declare it with CREATE TABLE."
+                "Warning: {table} has existed before or has another writer, so it does not get the types of \
+                 this result. Its readers take its times for texts, unless you declare it with CREATE TABLE."
             ));
         }
         if change.record().is_none() {

@@ -181,6 +181,11 @@ impl Cast {
             (Type::Instant, _) => {
                 value.to_time().and_then(Value::micros).map_or(value, Value::Instant)
             }
+            // JSON has a time as a text. The cast parses that.
+            (
+                Type::Json,
+                Value::Date(_) | Value::Local(_) | Value::Instant(_) | Value::Interval(_),
+            ) => Value::Text(value.to_json(arena)?),
             // Such a text is valid, but may be out of range.
             (Type::Integer(_), Value::Text(text)) if text.trim_ascii().parse::<i128>().is_ok() => {
                 Decimal::parse(text.trim_ascii()).map_or(value, Value::Number)

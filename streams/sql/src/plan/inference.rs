@@ -256,6 +256,10 @@ impl<'c> Inference<'c> {
                     (_, Some(ty)) => ty,
                 }
             }
+            // For a JSON field, only the format decides whether the result is an instant.
+            ("to_timestamp", [text, _]) if self.operand(text).is_open() => {
+                return Some(Shape::Uncertain);
+            }
             ("nullif", [value, other]) => {
                 let all = [self.operand(value), self.operand(other)];
                 // PostgreSQL compares these without converting the first.
@@ -290,7 +294,7 @@ impl<'c> Inference<'c> {
                 let ty = array_parameter(&self.operand(array), &self.operand(other));
                 return Some(ty.map_or(Shape::Unknown, Shape::Scalar));
             }
-            ("to_jsonb" | "to_json", _) => Jsonb,
+            (name, _) if gives_jsonb(name) => Jsonb,
             _ => return None,
         }))
     }
@@ -337,6 +341,15 @@ impl<'c> Inference<'c> {
             _ => Boolean,
         }
     }
+}
+
+fn gives_jsonb(function: &str) -> bool {
+    let rest = function.strip_prefix("jsonb_").or_else(|| function.strip_prefix("json_"));
+    matches!(function, "to_jsonb" | "to_json")
+        || matches!(
+            rest,
+            Some("agg" | "build_array" | "build_object" | "extract_path" | "set" | "strip_nulls")
+        )
 }
 
 fn number_type(digits: &str) -> ColumnType {

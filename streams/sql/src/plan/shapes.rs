@@ -11,7 +11,7 @@ use super::{Binder, Relation};
 use crate::ast::{BinaryOperator, Expr, ExprKind, Name};
 use crate::column::{ColumnType, Shape};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::{Aggregate, Operation, Program, Typing, canonical, children, compile};
+use crate::expr::{Aggregate, CastType, Operation, Program, Typing, canonical, children, compile};
 
 /// What is known of the columns so far.
 #[derive(Default)]
@@ -105,11 +105,15 @@ impl Binder<'_> {
             match self.shape(*slot, Basis::Certain) {
                 _ if self.shapes.literals.contains_key(slot) => {}
                 Shape::Null => {}
-                Shape::Scalar(ty) if ty != ColumnType::Jsonb => types.push(ty),
+                Shape::Scalar(ty) => types.push(ty),
                 _ => return Ok(None),
             }
         }
         let Some((first, others)) = types.split_first() else { return Ok(None) };
+        if types.contains(&ColumnType::Jsonb) {
+            // Beside another type, its values keep their own.
+            return Ok(others.iter().all(|ty| ty == first).then_some(*first));
+        }
         others
             .iter()
             .try_fold(*first, |one, other| one.common(*other).ok_or([one, *other]))
@@ -246,6 +250,7 @@ impl Names<'_, '_> {
     ) -> Result<(), SqlError> {
         let own = self.certain_shape(value).scalar().filter(|ty| *ty != ColumnType::Jsonb);
         let other = self.binder.common_column_type(&[*column]).unwrap_or_default();
+        let other = other.filter(|ty| *ty != ColumnType::Jsonb);
         let (Some(own), Some(other)) = (own, other) else { return Ok(()) };
         let is_literal = own == ColumnType::Text
             && matches!(value.kind, ExprKind::Text(_) | ExprKind::Parameter(_));
@@ -284,7 +289,12 @@ impl Names<'_, '_> {
                 Some("writes the array in braces".to_owned())
             }
             (_, Some(ty)) if is_arithmetic && typing.operands.iter().all(Option::is_none) => {
-                Some(format!("fails if it is out of range for {ty}"))
+                Some(match ty.to {
+                    CastType::Instant => {
+                        "gives an instant, in UTC unless it has an offset".to_owned()
+                    }
+                    _ => format!("fails if it is out of range for {ty}"),
+                })
             }
             _ => None,
         };

@@ -1,11 +1,12 @@
 //! Typed values in dialect 3, as far as `scenarios/types.md` cannot show them.
 
 use vltava_sql::ast::Statement;
+use vltava_sql::run::Mode;
 use vltava_sql::write::Write;
-use vltava_sql::{ColumnType, Declaration, Plan, Signature, parse};
+use vltava_sql::{Argument, ColumnType, Declaration, Plan, Signature, parse};
 use vltava_streams::testing::TestRecord;
 
-use crate::support::{Cluster, START};
+use crate::support::{Cluster, LIMITS, START, values};
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster { has_third_dialect: true, ..Cluster::default() };
@@ -69,6 +70,30 @@ fn samples_describe_only_what_is_not_certain() {
         "numeric, timestamp with time zone, numeric, integer, jsonb, uuid[], real, numeric";
     assert_eq!(types.join(", "), expected);
     assert_eq!(signature.parameters, [ColumnType::Integer, ColumnType::Uuid]);
+}
+
+#[test]
+fn texts_of_a_client_take_the_type_of_uuids_and_of_json() {
+    let mut cluster = cluster();
+    let id = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11";
+    cluster.send("t", TestRecord::new(id, format!(r#"{{"Id":"{id}","n":1}}"#)));
+    let ids = format!(r#"["{}"]"#, id.to_uppercase());
+    for (condition, ty, text) in [
+        ("id = ANY($1)", ColumnType::Text.array(), ids.as_str()),
+        ("ARRAY[id] = $1", ColumnType::Text.array(), ids.as_str()),
+        ("jsonb_build_object('a', n) @> $1", ColumnType::Text, r#"{"a":1}"#),
+    ] {
+        let Statement::Select { query, .. } =
+            statement(&format!("SELECT n FROM t WHERE {condition}"))
+        else {
+            panic!("it is no query")
+        };
+        let signature = Signature::of_query(&query, false, START, &cluster, &[Some(ty)]).unwrap();
+        let arguments = [Argument { ty, text: Some(text.to_owned()) }];
+        let plan = Plan::of_prepared(&query, false, START, &cluster, (&signature, &arguments));
+        let answer = cluster.run(&plan.unwrap(), Mode::Answer, LIMITS).unwrap();
+        assert_eq!(values(&answer), [r#"{"n":1}"#], "{condition}");
+    }
 }
 
 #[test]

@@ -15,7 +15,9 @@ use crate::ast::BinaryOperator::{
 use crate::ast::{Call, Expr, ExprKind};
 use crate::column::ColumnType::{
     self, Array, Boolean, Date, Integer, Interval, Jsonb, Numeric, Text, Timestamp, TimestampTz,
+    Uuid,
 };
+use crate::column::Shape;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Cast, Operation, Param, Typing, children, param_of, symbol};
 
@@ -50,6 +52,10 @@ impl Inference<'_> {
             ExprKind::Call(call) if call.name.text == "nullif" => {
                 result = all[0].target.and(all[0].ty());
             }
+            // Its format may have no offset.
+            ExprKind::Call(call) if call.name.text == "to_timestamp" && call.args.len() == 2 => {
+                result = (!all[0].is_open()).then_some(TimestampTz);
+            }
             // An array has its times as texts.
             ExprKind::Index(..) => {
                 let element = all[0].ty().map(ColumnType::element);
@@ -58,7 +64,8 @@ impl Inference<'_> {
             _ => {}
         }
         let operands = all.iter().map(|it| it.target.map(|ty| ty.cast().after(source(it))));
-        Ok(Typing { operands: operands.collect(), operation, result: result.map(ColumnType::cast) })
+        let result = result.map(|ty| ty.cast().after(Text.cast()));
+        Ok(Typing { operands: operands.collect(), operation, result })
     }
 
     /// A comparison with the casts of its operands written out, so that it can be taken apart.
@@ -102,6 +109,7 @@ impl Inference<'_> {
     fn operands<'e>(&mut self, expr: &'e Expr) -> Result<Vec<Operand<'e>>, SqlError> {
         let mut all: Vec<_> = children(expr).into_iter().map(|it| self.operand(it)).collect();
         let span = expr.span;
+        adopt_uuids(&mut all);
         match &expr.kind {
             ExprKind::Not(_) | ExprKind::And(_) | ExprKind::Or(_) => {
                 all.iter_mut().try_for_each(Operand::require_boolean)?;
@@ -174,7 +182,9 @@ impl Inference<'_> {
             Equal | NotEqual | Less | LessOrEqual | Greater | GreaterOrEqual => {
                 self.compare(vec![left, right], operator, span)?;
             }
-            Concat if are_jsonb([&*left, &*right]) => unify(vec![left, right], "||")?,
+            Concat | JsonContains if are_jsonb([&*left, &*right]) => {
+                unify(vec![left, right], symbol(operator))?;
+            }
             _ if left.is_open() || right.is_open() => {}
             JsonContains if is_array(left) || is_array(right) => {
                 self.compare(vec![left, right], operator, span)?;
@@ -273,6 +283,9 @@ impl Inference<'_> {
             ("concat" | "concat_ws" | "format", all) => {
                 all.iter_mut().filter(|it| is_array(it)).for_each(|it| it.target = Some(Text));
             }
+            ("to_jsonb" | "to_json", [time]) if time.ty().is_some() && time.shape.may_be_time() => {
+                time.convert(Jsonb);
+            }
             ("sum" | "avg", [value]) => value.require(Param::Amount, name)?,
             ("bool_and" | "bool_or" | "every", [value]) => value.require(Param::Bool, name)?,
             ("extract" | "date_part", [_, value]) if value.ty() != Some(Interval) => {
@@ -354,6 +367,18 @@ impl Operand<'_> {
 /// The type from which an operand is cast, as a cast to it.
 fn source(operand: &Operand<'_>) -> Cast {
     operand.ty().unwrap_or(Text).cast()
+}
+
+/// A client's array of UUIDs arrives as one of texts. Beside a UUID, it takes its type as a literal does.
+fn adopt_uuids(all: &mut [Operand<'_>]) {
+    if !all.iter().any(|it| it.ty().map(ColumnType::element) == Some(Uuid)) {
+        return;
+    }
+    for it in all.iter_mut().filter(|it| it.ty() == Some(Text.array())) {
+        if let ExprKind::Parameter(_) = it.expr.kind {
+            (it.shape, it.is_literal) = (Shape::Null, true);
+        }
+    }
 }
 
 /// Gives one type to the values that an expression can have.
