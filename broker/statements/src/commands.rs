@@ -538,7 +538,13 @@ impl SqlAccess<'_> {
                         "cannot create topic {name}: {}",
                         error.to_string().trim_end_matches('.')
                     );
-                    let help = "choose another name, or create the topic first";
+                    let help = match error {
+                        _ if create.view.is_none() => {
+                            "choose another name, or create the topic first"
+                        }
+                        ControlError::Limit(_) => return Err(rejected(error, span)),
+                        _ => "choose another name",
+                    };
                     return Err(StatementError::Invalid(SqlError::new(span, message, help)));
                 }
             }

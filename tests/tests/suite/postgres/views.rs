@@ -38,6 +38,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, replacement_that_cannot_be_filled_keeps_the_old_view).takes(4, 30);
     suite.add_with(broker, drop_table_deletes_only_its_own_topic).takes(2, 30);
     suite.add_with(broker, plain_view_has_the_permissions_of_its_reader).takes(2, 30);
+    suite.add(view_beyond_a_limit_of_its_user_leaves_nothing).takes(1, 30);
     suite.add(kill_during_create_or_cascade_leaves_no_topic).takes(4, 60);
 }
 
@@ -457,6 +458,24 @@ fn plain_view_has_the_permissions_of_its_reader(broker: &Broker) -> Tested {
         &mut owner,
         &[("SELECT * FROM plain", "42P01 a topic that the view plain reads was deleted")],
     );
+    Ok(())
+}
+
+fn view_beyond_a_limit_of_its_user_leaves_nothing() -> Tested {
+    let limited = options().set("user.max.partitions", "2").set("user.max.pipeline.bytes", "2000");
+    let broker = Broker::start(limited.set("sql.dialect", "3"))?;
+    let (_, mut client) = log_in(&broker)?;
+    run(&mut client, "CREATE TABLE t (id integer PRIMARY KEY)")?;
+    let long = format!("CREATE VIEW large AS SELECT id, '{}' AS note FROM t", "x".repeat(2000));
+    for (text, limit) in [
+        ("CREATE MATERIALIZED VIEW large AS SELECT id FROM t", "user.max.partitions"),
+        (&long, "user.max.pipeline.bytes"),
+    ] {
+        let error = format!("{:?}", client.batch_execute(text).expect_err(text));
+        assert!(error.contains(limit) && error.contains("ask for a higher limit"), "{error}");
+    }
+    assert_eq!(run(&mut client, "SELECT relname FROM pg_class")?, ["t"]);
+    assert_eq!(topics(&broker, "large")?, BTreeSet::new());
     Ok(())
 }
 
