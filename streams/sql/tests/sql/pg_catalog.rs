@@ -41,12 +41,17 @@ fn statements_of_clients_give_their_rows_or_sqlstates() {
     let cases = include_str!("pg_catalog.txt").lines().filter_map(|line| line.split_once(" → "));
     let mut failures = Vec::new();
     for (text, expected) in cases {
-        let found = outcome(&cluster, text);
-        if found.as_deref().unwrap_or_else(|error| error.state.code()) != expected {
-            failures.push(format!("{text}\n  {found:?}"));
+        for has_third_dialect in [false, true] {
+            cluster.has_third_dialect = has_third_dialect;
+            let found = outcome(&cluster, text);
+            if found.as_deref().unwrap_or_else(|error| error.state.code()) != expected {
+                failures.push(format!("{text}\n  {found:?}"));
+            }
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+    cluster.has_third_dialect = false;
+    assert_eq!(outcome(&cluster, "SELECT public.c.id::int FROM public.clicks c").unwrap(), "[[7]]");
 }
 
 #[test]
@@ -94,8 +99,9 @@ fn topic_in(cluster: &Cluster, text: &str) -> String {
     topic.unwrap_or_else(|error| error.state.code().to_owned())
 }
 
+/// It has dialect 2, in which a name with a dot can be a topic or have a schema.
 fn cluster_with_misleading_topics() -> Cluster {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::second();
     for topic in [
         "pay",
         "public.pay",

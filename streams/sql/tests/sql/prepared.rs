@@ -67,7 +67,7 @@ fn columns_have_names_and_types_before_the_first_row() {
             "id numeric, mixed jsonb, items jsonb, paid bool, name text, born date",
         ),
         ("SELECT * FROM empty", "_value jsonb"),
-        ("SELECT count(*), sum(id), sum(id / 2) FROM users", "count int8, sum int8, sum numeric"),
+        ("SELECT count(*), sum(id), sum(id / 2) FROM users", "count int8, sum int8, sum int8"),
         (
             "SELECT i.sku, o._time FROM orders o, UNNEST(o.items) AS i",
             "sku text, _time timestamptz",

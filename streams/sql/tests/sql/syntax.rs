@@ -7,7 +7,7 @@ use vltava_streams::testing::TestRecord;
 use crate::support::{Cluster, LIMITS, values};
 
 fn cluster() -> Cluster {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster::second();
     for a in 1..=3 {
         let value = format!(r#"{{"a":{a},"at":{a}000,"o":{{"x":{a}}}}}"#);
         cluster.send("t", TestRecord::new(&*a.to_string(), &*value));

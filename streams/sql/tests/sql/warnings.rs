@@ -174,7 +174,7 @@ fn pipeline_that_groups_a_lookup_gets_a_warning() {
 
 #[test]
 fn compacted_topic_that_is_read_as_a_stream_gets_a_warning() {
-    let mut cluster = cluster();
+    let mut cluster = Cluster { has_third_dialect: false, ..cluster() };
     cluster.compacted.push("u".to_owned());
     let count = |cluster: &Cluster, text: &str| {
         warnings(cluster, text)

@@ -290,7 +290,10 @@ fn pipeline_is_created_queried_replaced_and_dropped() -> Tested {
     };
     assert!(succeed(&broker, &[], TOTALS)?.starts_with("pipeline totals created\n"));
     has("SELECT * FROM TABLE(totals) WHERE country = 'CZ'", r#"{"country":"CZ","orders":2}"#)?;
-    has("SHOW TOPICS", r#"{"topic":"totals","partitions":1,"kind":"table"}"#)?;
+    has(
+        "SHOW TOPICS",
+        r#"{"topic":"totals","partitions":1,"kind":"table","declared_as":"totals"}"#,
+    )?;
 
     // The statement before the replacement runs once, and the one after it only with it.
     let script =

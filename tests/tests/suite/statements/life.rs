@@ -79,6 +79,8 @@ pub(super) fn pipeline_keeps_its_declarations_and_sampled_fields() -> Tested {
         command.args(["produce", topic, "--key-separator", "|"]).env("VLTAVA_BOOTSTRAP", bootstrap);
         process::succeed(&mut command, format!("{key}|{value}").as_bytes(), Duration::from_mins(1))
     };
+    // `DROP TABLE` would delete a topic that `CREATE TABLE` has created.
+    create_topic(bootstrap, "pg.rates")?;
     let declare = "CREATE TABLE rates WITH (topic = 'pg.rates', envelope = 'debezium')";
     sql.run(declare)?;
     sql.reject(declare, "OR REPLACE")?;
