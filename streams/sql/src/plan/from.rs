@@ -442,10 +442,13 @@ impl<'a> Binder<'a> {
         });
         left.rows.rank = None;
         left.rows.node.ops.push(Op::Unnest { element, array, keeps_empty, number });
+        let text_element = element;
         let element = match time_type {
             Some(ty) => self.cast_column((element, span), ty, &mut left.rows.node.ops)?,
             None => element,
         };
+        // The author has not written this cast, so it does not allow a time to lose its nanoseconds.
+        self.columns[element].flows = Some(self.flows(text_element));
         if let Some(name) = join.relation.columns.get(1) {
             return Err(SqlError::new(name.span, "UNNEST has one column", "remove this name"));
         }
