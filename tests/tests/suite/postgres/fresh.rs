@@ -312,10 +312,10 @@ fn scan_has_a_row_that_is_compacted_while_it_waits() -> Tested {
     };
     // The scan waits after its second read, which leaves about half of the records.
     quota("set --client-id postgres consumer_byte_rate=1")?;
-    let (mut client, notices) = connect_with_notices(&broker, "anyone")?;
+    let mut client = connect(&broker, "anyone")?;
     let select = format!("SELECT count(*) FROM TABLE(\"{topic}\")");
     let scan = std::thread::spawn(move || run(&mut client, &select));
-    assert_eq!(notices.recv_timeout(TIMEOUT)?, "the quota consumer_byte_rate slows this down");
+    eventually("the scan waits", || Ok(broker.stderr()?.contains("client is throttled")))?;
     produce_lines(&broker, &topic, &line(ROWS - 500))?;
     eventually("the old record is removed", || {
         Ok(read_topic(broker.bootstrap(), &topic, 1)?[0].len() == ROWS)
