@@ -188,7 +188,7 @@ fn mutated_statements_and_records_get_results_or_errors() {
     });
 }
 
-/// Each shape grows until it is rejected, and then to the size of the largest text.
+/// Each shape shrinks from the size of the largest text until it runs.
 #[test]
 fn deep_and_long_statements_run_or_are_rejected() {
     on_small_stack(|| {
@@ -232,15 +232,14 @@ fn deep_and_long_statements_run_or_are_rejected() {
             let text =
                 |depth| [start, &open.repeat(depth), core, &close.repeat(depth), end].concat();
             let most = (TEXT_BYTES_MAX - text(0).len()) / (open.len() + close.len());
-            let depths = || (1..26).chain([31, 32, 62, 63, 64, 499, 501, most]);
-            let deepest = depths().take_while(|depth| exercise(&cluster, &text(*depth))).last();
-            assert!(deepest.is_some_and(|it| it < most), "{} runs up to {deepest:?}", text(1));
-            assert!(!exercise(&cluster, &text(most + 1)));
-            for depth in depths().filter(|depth| Some(*depth) > deepest) {
-                exercise(&cluster, &text(depth));
+            assert!(!exercise(&cluster, &text(most + 1)) && !exercise(&cluster, &text(most)));
+            let mut depths = (1..26).chain([31, 32, 62, 63, 64, 499, 501]).rev();
+            let has_run = depths.any(|depth| {
                 // An error at the bottom makes a parser that backtracks try all ways to get there.
                 exercise(&cluster, &[start, &open.repeat(depth), core, " ?? ;"].concat());
-            }
+                exercise(&cluster, &text(depth))
+            });
+            assert!(has_run && exercise(&cluster, &text(1)), "{}", text(1));
         }
         exercise(&cluster, &format!("SELECT {}", "sum(a) OVER (ORDER BY ".repeat(100)));
         // The deepest expression within the deepest query.
