@@ -126,11 +126,16 @@ fn fill_view(broker: &Broker, name: &str, query: &str) -> Tested<f64> {
 fn fill(broker: &Broker, name: &str, create: &str) -> Tested<f64> {
     let cpu_time = || Ok(CpuTime { total: broker.cpu_time()?, compiling: Duration::ZERO });
     let (admin, before) = (Admin::of(broker), await_idle(cpu_time)?.total);
-    admin.run(create)?;
-    admin.catch_up(name, Some(0))?;
+    create_filled(&admin, name, create)?;
     let seconds = await_idle(cpu_time)?.total.saturating_sub(before).as_secs_f64();
     admin.check(name)?;
     Ok(seconds)
+}
+
+/// The `CREATE` of a view waits by itself, and a view cannot be finished.
+fn create_filled(admin: &Admin, name: &str, create: &str) -> Result<(), BenchError> {
+    admin.run(create)?;
+    if create.starts_with("CREATE PIPELINE") { admin.catch_up(name, Some(0)) } else { Ok(()) }
 }
 
 /// The partitions of the outputs and the internal topics of some statements over empty tables.
@@ -149,8 +154,7 @@ fn count_partitions(options: &Options, binary: &Path, dialect: u16) -> Tested<f6
             2 => format!("PIPELINE {name} AS INSERT INTO {name}"),
             _ => format!("MATERIALIZED VIEW {name} AS"),
         };
-        admin.run(&format!("CREATE {head} {}", source::query(number)))?;
-        admin.catch_up(name, Some(0))?;
+        create_filled(&admin, name, &format!("CREATE {head} {}", source::query(number)))?;
     }
     let request = requests::metadata_request(&[]).with_topics(None);
     let topics = RawClient::connect(broker.bootstrap())?.call(12, &request)?.topics;
