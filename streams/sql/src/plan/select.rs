@@ -90,7 +90,7 @@ impl<'a> Binder<'a> {
         };
         self.limited = limited;
         self.with.truncate(depth);
-        self.views.levels -= 1;
+        self.ascend(&selected.rows.node, query.selects[0].span)?;
         selected.relation.rename(&query.columns)?;
         match (query.order_by.first(), self.purpose.limit(query)?) {
             (_, Some(_)) if is_answer && self.ends => {

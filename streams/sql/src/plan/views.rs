@@ -8,7 +8,7 @@ use std::mem::take;
 
 use super::Binder;
 use super::from::Joined;
-use super::tree::Reading;
+use super::tree::{Node, Reading};
 use super::used_views::{LINES_PER_TEXT, index_of};
 use crate::ast::{Expr, Name, Query, TableName};
 use crate::catalog::View;
@@ -22,6 +22,9 @@ use crate::syntax::parse_view;
 pub(super) const RELATIONS_MAX: usize = 256;
 /// How deep views and subqueries may be nested, after views are expanded.
 const LEVELS_MAX: usize = 32;
+/// The longest path through the operators of a plan, which is cloned and lowered recursively. A debug build
+/// takes 6 KiB of the stack for each.
+const OPERATORS_MAX: usize = 160;
 /// The expression around a subquery counts as one more level for each such part of its depth.
 pub(super) const DEPTH_PER_LEVEL: usize = 4;
 
@@ -212,6 +215,21 @@ impl<'a> Binder<'a> {
         }
         let message = format!("views and subqueries are nested more than {LEVELS_MAX} levels deep");
         Err(SqlError::new(span, message, "make one of the views a materialized view")
+            .with_state(SqlState::ProgramLimitExceeded))
+    }
+
+    /// Ends a nested query, whose rows come from `node`.
+    pub(super) fn ascend(&mut self, node: &Node, span: Span) -> Result<(), SqlError> {
+        self.views.levels -= 1;
+        let levels = std::iter::successors(Some(vec![node]), |level| {
+            let next: Vec<_> = level.iter().flat_map(|node| node.inputs()).collect();
+            (!next.is_empty()).then_some(next)
+        });
+        if !self.rules.has_views || levels.count() <= OPERATORS_MAX {
+            return Ok(());
+        }
+        let message = format!("a row would pass more than {OPERATORS_MAX} operators");
+        Err(SqlError::new(span, message, "compute a part of it in a materialized view")
             .with_state(SqlState::ProgramLimitExceeded))
     }
 }

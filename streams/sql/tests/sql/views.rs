@@ -124,7 +124,8 @@ fn wrong_uses_have_their_codes() {
 #[test]
 fn nested_views_reach_a_limit_before_the_end_of_the_stack() {
     let deep = format!("{}(SELECT max(id) FROM @){}", "1 + ".repeat(3), " + 1".repeat(50));
-    let joins: Vec<_> = (0..48).map(|it| format!("LEFT JOIN t t{it} ON t{it}.id = v.id")).collect();
+    let joins: Vec<_> = (0..52).map(|it| format!("LEFT JOIN t t{it} ON t{it}.id = v.id")).collect();
+    let ranks: Vec<_> = (0..39).map(|it| format!("rank() OVER (ORDER BY id + {it})")).collect();
     let shapes = [
         "SELECT id FROM @".to_owned(),
         "SELECT DISTINCT id + 1 AS id FROM @ GROUP BY id ORDER BY 1 LIMIT 5".to_owned(),
@@ -132,6 +133,8 @@ fn nested_views_reach_a_limit_before_the_end_of_the_stack() {
         "SELECT id FROM t WHERE id IN (SELECT id FROM @)".to_owned(),
         format!("SELECT {deep} AS id FROM t"),
         format!("SELECT v.id FROM @ v {}", joins.join(" ")),
+        format!("SELECT id FROM @{}", " INTERSECT ALL SELECT id FROM t".repeat(26)),
+        format!("SELECT {} AS id FROM @", ranks.join(" + ")),
     ];
     let test = move || {
         for shape in shapes {
