@@ -15,7 +15,7 @@ use super::tree::weighted::{Edge, Frame, OverCall, OverFunction, TableOver, Weig
 use super::tree::{JoinMethod, Key, KeyForm, Node, Op, Slot, SortKey, Source, WindowKind};
 use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Call, Expr, ExprKind, FrameBound, Over};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Aggregate, Program, Run, children, constant};
 use crate::value::Value;
 
@@ -173,8 +173,9 @@ impl Names<'_, '_> {
         let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
         let span = call.name.span;
         let ty = self.binder.common_column_type(&inputs);
-        let ty =
-            ty.map_err(|types| no_common_type(span, name, types))?.filter(|_| inputs.len() > 1);
+        let undefined =
+            |types| no_common_type(span, name, types).with_state(SqlState::UndefinedFunction);
+        let ty = ty.map_err(undefined)?.filter(|_| inputs.len() > 1);
         let inputs = inputs.into_iter().map(|it| self.binder.in_type((it, span), ty, before));
         Ok((function, frame, inputs.collect::<Result<_, _>>()?))
     }
