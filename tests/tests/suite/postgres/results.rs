@@ -6,7 +6,7 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, RawClient, Suite, Tested, eventually, requests,
 };
 
-use super::sessions::{code, connect, options, run};
+use super::sessions::{TIMEOUT, code, connect, hold_row, options, run};
 use crate::suite::BINARY;
 use crate::suite::security::new_user;
 use crate::suite::security::permissions::{ALL, ALTER_CONFIGS, GROUP, Rules, TOPIC};
@@ -66,7 +66,7 @@ fn types_and_keys_pass_through_declarations() -> Tested {
     assert!(!first.split(':').next().unwrap_or_default().contains("day"), "{plan:#?}");
 
     sql.run("DROP PIPELINE jan")?;
-    readers_never_round_a_changed_type(client, sql)?;
+    readers_never_round_a_changed_type(&broker, client, sql)?;
     declaration_follows_its_pipeline(client, sql)?;
     deleted_table_is_declared_again(&broker, client)
 }
@@ -75,14 +75,13 @@ fn rebuild_text(columns: &str) -> String {
     format!("CREATE OR REPLACE PIPELINE stg REBUILD AS INSERT INTO stg SELECT {columns} FROM s")
 }
 
-/// Rebuilds `stg`, and returns the preview.
-fn rebuild(sql: &Sql, columns: &str) -> Tested<String> {
+fn rebuild(sql: &Sql, columns: &str) -> Tested {
     let text = rebuild_text(columns);
-    let preview = sql.run(&text)?;
-    eventually("the rebuild has switched", || sql.runs("stg", &text)).map(|()| preview)
+    sql.run(&text)?;
+    eventually("the rebuild has switched", || sql.runs("stg", &text))
 }
 
-fn readers_never_round_a_changed_type(client: &mut Client, sql: &Sql) -> Tested {
+fn readers_never_round_a_changed_type(broker: &Broker, client: &mut Client, sql: &Sql) -> Tested {
     let finer = "id, price / 16 AS price";
     run(client, "CREATE MATERIALIZED VIEW total AS SELECT sum(price) FROM stg")?;
     sql.reject(&rebuild_text(finer), "the materialized view total depends on stg")?;
@@ -90,7 +89,16 @@ fn readers_never_round_a_changed_type(client: &mut Client, sql: &Sql) -> Tested 
 
     sql.run("CREATE PIPELINE copy AS INSERT INTO copy SELECT id, price FROM stg")?;
     await_rows(client, "SELECT price FROM copy", &["19.90", "19.90"])?;
-    let preview = rebuild(sql, finer)?;
+    // An open transaction keeps the rebuild from catching up before the view exists.
+    let open = hold_row(broker, "s", 0)?;
+    let preview = sql.run(&rebuild_text(finer))?;
+    run(client, "CREATE MATERIALIZED VIEW late AS SELECT sum(price) FROM stg WITH NO DATA")?;
+    open.abort_transaction(TIMEOUT)?;
+    eventually("the switch waits for the view", || {
+        Ok(run(client, "SHOW PIPELINES")?.concat().contains("needs the old columns"))
+    })?;
+    run(client, "DROP MATERIALIZED VIEW late")?;
+    eventually("the rebuild has switched", || sql.runs("stg", &rebuild_text(finer)))?;
     assert!(preview.contains("fail the rows that do not fit: price."), "{preview}");
     await_rows(client, "SELECT price FROM copy", &[])?;
     sql.run("DROP PIPELINE copy").map(drop)
