@@ -1,6 +1,7 @@
 //! Types and keys pass from one statement to the next, through the declaration of its table.
 
 use postgres::Client;
+use rdkafka::producer::Producer;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawClient, Suite, Tested, eventually, requests,
