@@ -219,6 +219,8 @@ async fn complete(
                 }
                 if found.len() == partitions.len() {
                     hold = hold_min;
+                    // A read that fails in a later step must not name a cause that has ended.
+                    *lag.lock() = None;
                     continue;
                 }
                 partitions.iter().map(|(topic, _)| *topic).collect()
