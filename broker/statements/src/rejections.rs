@@ -28,7 +28,7 @@ pub(super) fn rejected(error: ControlError, span: Span) -> StatementError {
         ControlError::Limit(exceeded) => {
             let help =
                 "drop pipelines or views that are no longer needed, or ask for a higher limit";
-            return StatementError::Invalid(SqlError::new(span, exceeded, help));
+            return invalid(SqlState::InsufficientResources, span, exceeded, help);
         }
         other => return StatementError::Failed(other.to_string()),
     };
