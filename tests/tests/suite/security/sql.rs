@@ -54,7 +54,9 @@ fn declarations_and_samples_need_permissions(broker: &Broker) -> Tested {
     let mut rules = Rules::of(broker, &user)?;
     let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
     let create = format!("CREATE OR REPLACE TABLE \"{name}\" WITH (topic = '{topic}')");
-    let remove = format!("DROP TABLE \"{name}\"");
+    let delete = format!("DROP TABLE \"{name}\"");
+    // Dialect 2 removes only the declaration.
+    let remove = format!("SET vltava.dialect = 2; {delete}");
     sql.reject(&create, &format!("alter-configs --topic {name}"))?;
     rules.allow_on(TOPIC, &name, ALTER_CONFIGS)?;
     sql.reject(&create, &format!("create --topic {topic}"))?;
@@ -84,6 +86,7 @@ fn declarations_and_samples_need_permissions(broker: &Broker) -> Tested {
 
     rules.allow_on(TOPIC, &topic, ALTER_CONFIGS)?;
     sql.run(&create)?;
+    sql.reject(&delete, &format!("delete --topic {topic}"))?;
     sql.run(&remove)?;
     sql.reject(&remove, "is declared")?;
 
