@@ -95,7 +95,7 @@ fn write(producer: &ThreadedProducer<DefaultProducerContext>, changes: &[Change]
 }
 
 fn read_view(sql: &Sql, view: &str) -> Tested<Vec<String>> {
-    let request = json!({ "sql": format!("FLUSH {view}; SELECT * FROM {view}") });
+    let request = json!({ "sql": format!("FLUSH {view}; SELECT * FROM {view}"), "max_rows": 0 });
     let body = sql.request("POST /sql", &request.to_string())?.body;
     let mut rows = Vec::new();
     for line in body.lines().filter(|line| !line.is_empty()) {
