@@ -124,15 +124,15 @@ impl IndexStore {
         self.is_full() || self.memory.is_exceeded()
     }
 
-    /// Writes the recent rows and a mark, and deletes some obsolete rows. Reads may continue meanwhile. Pass
-    /// the result to [`Self::end_write`] before the next change.
+    /// Writes the recent rows and a mark, and deletes some obsolete rows if there can be any. Reads may
+    /// continue meanwhile. Pass the result to [`Self::end_write`] before the next change.
     ///
     /// Like a merge, it fails with [`io::ErrorKind::StorageFull`] if it has not started for lack of space.
     /// The files are then intact.
     pub fn write(
         &self,
         mark: &[u8],
-        is_obsolete: &dyn Fn(&Bytes) -> bool,
+        is_obsolete: Option<impl Fn(&Bytes) -> bool>,
     ) -> io::Result<IndexWrite> {
         let tree = self.tree.clone().map_or_else(|| self.disk.create(self.log), Ok);
         let tree = tree.map_err(io_error)?;
@@ -140,15 +140,17 @@ impl IndexStore {
         let mut obsolete = Vec::new();
         let mut swept = MARK.to_vec();
         let mut bytes = 0;
-        for row in tree.range(Bound::Excluded(self.swept.as_slice()), Bound::Unbounded) {
-            let (key, row) = row.map_err(io_error)?;
-            if is_obsolete(&row) && !self.recent.contains_key(&key[..]) {
-                obsolete.push(key.to_vec());
-            }
-            bytes += key.len() + row.len() + ROW_BYTES;
-            if bytes >= sweep_bytes {
-                swept = key.to_vec();
-                break;
+        if let Some(is_obsolete) = is_obsolete {
+            for row in tree.range(Bound::Excluded(self.swept.as_slice()), Bound::Unbounded) {
+                let (key, row) = row.map_err(io_error)?;
+                if is_obsolete(&row) && !self.recent.contains_key(&key[..]) {
+                    obsolete.push(key.to_vec());
+                }
+                bytes += key.len() + row.len() + ROW_BYTES;
+                if bytes >= sweep_bytes {
+                    swept = key.to_vec();
+                    break;
+                }
             }
         }
         let mut changes: Vec<Change<'_>> = vec![(MARK, Some(mark))];

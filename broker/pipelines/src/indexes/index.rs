@@ -208,7 +208,8 @@ impl Index {
     pub fn save(&self, log: &LogState) -> io::Result<()> {
         let state = self.state.read();
         let mark = state.mark;
-        let write = state.store.write(&serde_json::to_vec(&mark)?, &|row| log.has_removed(row))?;
+        let is_obsolete = log.has_removed_any().then_some(|row: &Bytes| log.has_removed(row));
+        let write = state.store.write(&serde_json::to_vec(&mark)?, is_obsolete)?;
         drop(state);
         let mut state = self.state.write();
         state.store.end_write(write);
@@ -310,6 +311,11 @@ impl Mark {
 }
 
 impl LogState {
+    /// Whether [`Self::has_removed`] can hold for any row.
+    fn has_removed_any(&self) -> bool {
+        self.log_start_offset.max(self.tombstones_removed) > Offset::ZERO
+    }
+
     /// Whether the record of a row has left the log.
     fn has_removed(&self, row: &[u8]) -> bool {
         row::offset_of(row).is_some_and(|offset| {
