@@ -109,7 +109,10 @@ fn measure_views(options: &Options, binary: &Path) -> Tested {
     }
     let [all, tenth] = ["orders", "tenth"].map(|topic| {
         let name = format!("state_of_{topic}");
-        fill_view(&broker, &name, &EXTREMES.replace("orders", topic))?;
+        // Each task keeps its positions, and the default number of tasks depends on the input.
+        let query = EXTREMES.replace("orders", topic);
+        let create = format!("CREATE MATERIALIZED VIEW {name} WITH (partitions = 1) AS {query}");
+        fill(&broker, &name, &create)?;
         let tasks = Admin::of(&broker).status(&name)?.tasks;
         Tested::Ok(tasks.iter().map(|task| task.kept_bytes as f64).sum::<f64>())
     });

@@ -10,8 +10,9 @@ use crate::catalog::Choices;
 use crate::error::SqlError;
 use crate::rules::needs_dialect;
 
-/// The input for which a statement gets one more partition.
-const PARTITION_BYTES: u64 = 1 << 30;
+/// The input for which a statement gets one more partition. A task with more keys than a step has rows writes
+/// a result for almost each row, so too few partitions also cost CPU time.
+const PARTITION_BYTES: u64 = 64 << 20;
 /// A table with fewer records is small. With many more keys, few rows of a step would share a subtotal.
 const SMALL_RECORDS: u64 = 10_000;
 
@@ -41,8 +42,8 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// One partition, and one more for each GiB of input, up to the partitions of the widest input. An input
-    /// whose size is not known may have any.
+    /// One partition, and one more for each 64 MiB of input, up to the partitions of the widest input. An
+    /// input whose size is not known may have any.
     fn default_width(&self) -> i32 {
         let topics: BTreeSet<_> = self.reads.iter().map(|read| &read.topic).collect();
         let counts = topics.iter().filter_map(|topic| self.catalog.topic(topic));

@@ -256,13 +256,13 @@ fn subtotals_do_not_change_the_number_of_failing_rows() {
 
 #[test]
 fn sizes_decide_the_plan_of_a_new_statement_only() {
-    let size = |records, gibibytes: u64| Some(TopicSize { records, bytes: gibibytes << 30 });
+    let size = |records, mebibytes: u64| Some(TopicSize { records, bytes: mebibytes << 20 });
     for (orders, regions, options, width, is_small) in [
-        (size(0, 0), size(9_999, 0), "", 1, true),
-        (size(0, 1), size(10_000, 1), "", 3, false),
-        (size(0, 9), size(0, 0), "", 4, true),
+        (size(0, 63), size(9_999, 0), "", 1, true),
+        (size(0, 64), size(10_000, 64), "", 3, false),
+        (size(0, 999), size(0, 0), "", 4, true),
         (size(0, 0), None, "", 4, false),
-        (size(0, 9), size(0, 0), "WITH (partitions = 7)", 7, true),
+        (size(0, 999), size(0, 0), "WITH (partitions = 7)", 7, true),
     ] {
         let rest = format!("{options} AS {BY_ZONE}");
         let sizes = [("orders", orders), ("regions", regions)].into();
@@ -271,7 +271,7 @@ fn sizes_decide_the_plan_of_a_new_statement_only() {
         assert_eq!(*plan.choices(), Choices { width: Some(width), small_tables });
         assert_eq!(has_subtotals(&plan), is_small);
         let sizes =
-            [("orders", size(1, 2)), ("regions", size(u64::from(is_small) << 20, 0))].into();
+            [("orders", size(1, 128)), ("regions", size(u64::from(is_small) << 20, 0))].into();
         let choices = Some(plan.choices().clone());
         let stored = view(&Cluster { sizes, choices, is_stored: true, ..cluster() }, &rest);
         assert_eq!(stored.explain(), plan.explain());
