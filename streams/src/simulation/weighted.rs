@@ -36,7 +36,7 @@ use crate::{Topology, raw};
 
 pub(super) const PAGE_ROWS: usize = 4;
 /// Every test run tries these seeds. Together, they reveal each planted bug that needs this program.
-pub(super) const SEEDS: &[u64] = &[1001, 1011, 1031, 2081, 2601];
+pub(super) const SEEDS: &[u64] = &[1001, 1011, 1031, 2051, 2081, 2891];
 const TABLES: [&str; 2] = ["in", "other"];
 const JOIN: &str = "join";
 
