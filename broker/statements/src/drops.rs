@@ -47,7 +47,7 @@ impl SqlAccess<'_> {
     ) -> Result<Dropped, StatementError> {
         self.wait_for_audit_quota().await;
         let mut change = self.begin(|| match drop.kind {
-            ObjectKind::Table => Action::new("table.drop", "table", &names[0].text),
+            ObjectKind::Table => Action::new("table.drop", "topic", &names[0].text),
             _ => Action::new("view.drop", "view", &names[0].text),
         });
         let access = Access::clone(&change);
