@@ -36,7 +36,7 @@ impl Newer {
     }
 }
 
-/// [`io::Error::downcast`] recovers the original.
+/// `io::Error::downcast` recovers the original.
 impl From<Newer> for io::Error {
     fn from(newer: Newer) -> Self {
         Self::new(io::ErrorKind::Unsupported, newer)

@@ -330,7 +330,7 @@ fn finish_switch(image: &MetadataImage, fence: &Fence) -> Decision<Fence> {
     ))
 }
 
-/// Like [`finish_switch`], but a materialized view also gets the declaration and the index of its rebuild.
+/// Like `finish_switch`, but a materialized view also gets the declaration and the index of its rebuild.
 pub fn complete_switch(image: &MetadataImage, fence: &Fence) -> Vec<Decision<()>> {
     let switched = finish_switch(image, fence).map(|(record, _)| (record, ()));
     let rebuild = rebuild_of(&image.statements, &fence.name).filter(|_| switched.is_ok());
