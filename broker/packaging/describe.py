@@ -25,7 +25,7 @@ EXPRESSIONS = {"webpki": "ISC"}
 # The crates that link native code, with the library that each bundles: name, license, header, and the
 # pattern of its version there. The C code of ring is its own.
 BUNDLED = {
-    "libmimalloc-sys": ("mimalloc", "MIT", "c_src/mimalloc/v3/include/mimalloc.h",
+    "libmimalloc-sys": ("mimalloc", "MIT", "mimalloc/include/mimalloc.h",
                         r"MI_MALLOC_VERSION (\d)(\d\d)(\d\d)"),
     "zstd-sys": ("zstd", "BSD-3-Clause", "zstd/lib/zstd.h",
                  r"_MAJOR +(\d+)\n.*_MINOR +(\d+)\n.*_RELEASE +(\d+)"),
@@ -73,8 +73,8 @@ def license_texts(package, expression):
              for name in names if LICENSE_FILE.match(name)]
     if not files and "Apache-2.0" in expression.split(" OR "):
         files = [COMMON / "Apache-2.0"]
-    # 0BSD requires no notice.
-    if not files and expression != "0BSD":
+    # 0BSD requires no notice. The text of mimalloc is that of libmimalloc-sys, from the same repository.
+    if not files and expression != "0BSD" and package["name"] != "mimalloc":
         sys.exit(f"release: cannot find the license text of {package['name']}")
     return [file.read_text(encoding="utf-8", errors="replace") for file in sorted(files)]
 

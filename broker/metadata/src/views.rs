@@ -200,7 +200,6 @@ impl DroppedViews {
 
 impl Dependent {
     /// The view or the pipeline that a statement belongs to.
-    /// The materialized view or the pipeline that a statement is.
     pub fn of_statement(name: &str, statement: &Statement) -> Self {
         let name = base_name(name).to_owned();
         if statement.uses.is_view { Self::Materialized(name) } else { Self::Pipeline(name) }
