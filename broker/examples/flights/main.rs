@@ -35,7 +35,7 @@ fn topology(zone: &str) -> Topology {
         .window(tumbling(DAY).in_zone(zone))
         .aggregate("days", json(), |sums, flight, out| {
             let read = |sums: Json<'_>| sums.parse::<Sums>().expect("this program wrote it");
-            let (sums, one) = (sums.map(read).unwrap_or_default(), read(flight.value));
+            let (sums, one) = (sums.map_or_default(read), read(flight.value));
             out.json(&Sums { flights: sums.flights + 1, miles: sums.miles + one.miles, ..one });
         })
         .to("flights.daily");
