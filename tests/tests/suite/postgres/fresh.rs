@@ -255,7 +255,8 @@ fn view_is_not_read_without_the_writes_of_its_transaction(broker: &Broker) -> Te
 }
 
 fn read_only_warns_before_finalizing() -> Tested {
-    let broker = Broker::start(Release::Second.options(options()))?;
+    let mut broker = Broker::start(Release::Second.options(options()))?;
+    Release::Current.restart(&mut broker)?;
     let mut owner = Owner::new(&broker)?;
     create_pipelines(&mut owner, "old", "repartition = true")?;
     assert_eq!(failure(&mut owner.client, "FLUSH"), "0A000 FLUSH needs cluster version 7");
