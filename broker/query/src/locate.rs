@@ -1,7 +1,7 @@
 //! Finds the partitions that have the keys of a write.
 //!
 //! **Invariant:** a row or a tombstone follows every record of its key that was below the high watermark when
-//! the search began, unless that record was aborted.
+//! the search began, or the record that has replaced it, unless that record was aborted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,6 +83,8 @@ fn scan(
     prefix: &[u8],
     locations: &mut Locations,
 ) -> Result<(), Stop> {
+    // Compaction may remove the only record of a key before the cursor's end, in favor of a later one.
+    cursor.needs_all_rows = true;
     let mut found = 0;
     let mut has_other_schema = false;
     for partition in 0..cursor.partitions() {
