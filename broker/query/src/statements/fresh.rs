@@ -34,6 +34,8 @@ impl<'a> Runner<'a> {
 
     /// Runs `FLUSH`.
     pub(super) fn flush(&mut self, names: &[TableName]) -> Result<(), Stop> {
+        // A producer may have written to a partition that this node does not know yet.
+        self.session.wait(self.session.sql().await_declarations())??;
         let mut topics = BTreeSet::new();
         if names.is_empty() {
             topics.extend(self.session.access().outputs_of_statements());
@@ -52,6 +54,7 @@ impl<'a> Runner<'a> {
 
     /// Runs `REFRESH MATERIALIZED VIEW`. A view is always being refreshed, so this only waits for it.
     pub(super) fn refresh(&mut self, name: &TableName) -> Result<(), Stop> {
+        self.session.wait(self.session.sql().await_declarations())??;
         let view = self.table_name(name)?.text;
         if self.topics_behind(name)? != [view.as_str()]
             || self.session.access().metadata().view_owning(&view) != Some(view.as_str())
