@@ -232,7 +232,11 @@ impl<'a> Session<'a> {
     /// Returns false if a lookup of all keys, a scan and the model differ.
     fn compare(&mut self) -> Attempt<bool> {
         let keys = 0..self.history.lock().model.keys().end;
+        // The transaction of a killed node can hide the user's commits for as long as a stall. Once each
+        // node has such a commit, all reads that wait for them would fail.
+        self.client.batch_execute("SET vltava.max_staleness = 'any'")?;
         let (lookup, scan) = (self.read(Some(keys))?, self.read(None)?);
+        self.client.batch_execute("RESET vltava.max_staleness")?;
         if lookup.is_held_back || scan.is_held_back {
             return Ok(true);
         }
