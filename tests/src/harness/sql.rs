@@ -32,9 +32,23 @@ impl Sql {
 
     /// Sends a request to any page of the listener.
     pub fn request(&self, line: &str, body: &str) -> Tested<http::Response> {
+        http::request(&self.admin, line, &self.headers(), body)
+    }
+
+    /// Sends a statement, and does not wait for the response.
+    pub fn begin(&self, text: &str) -> Tested<http::Stream> {
+        let mut headers = self.headers();
+        headers.push(("transfer-encoding", "chunked"));
+        let mut stream = http::Stream::open(&self.admin, "POST /sql", &headers)?;
+        stream.send(&json!({ "sql": text }).to_string())?;
+        stream.send("")?;
+        Ok(stream)
+    }
+
+    fn headers(&self) -> Vec<(&str, &str)> {
         let mut headers = vec![("content-type", "application/json")];
         headers.extend(self.credentials.as_deref().map(|it| ("authorization", it)));
-        http::request(&self.admin, line, &headers, body)
+        headers
     }
 
     /// The last line of the response to a statement. `confirmed` is from an earlier one, and also accepts a

@@ -3,23 +3,24 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-use kafka_protocol::messages::DeleteTopicsRequest;
+use kafka_protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest};
 use postgres::Client;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rdkafka::producer::Producer;
 use serde_json::json;
+use vltava_base::resources::FixedPool;
+use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Release, Shared, Suite, Tested,
-    eventually, now_ms, process, requests,
+    eventually, now_ms, process, requests, until,
 };
 
 use super::sessions::{TIMEOUT, code, connect, connect_with_notices, hold_row, options, run};
 use crate::suite::security::permissions::{ALL, GROUP, READ, Rules, TOPIC};
 use crate::suite::security::{PASSWORD, new_user};
-use crate::suite::statements::life::produce_lines;
 use crate::suite::{BINARY, vltava};
 
 pub(super) fn add(suite: &mut Suite) {
@@ -34,7 +35,10 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, flush_and_own_writes_wait_for_an_open_transaction).takes(2, 30);
     suite.add_with(broker, session_reads_its_row_behind_the_commits_of_others).takes(2, 20);
     suite.add(read_only_warns_before_finalizing).takes(2, 20);
+    suite.add(user_has_few_waits_and_they_end_with_their_clients).takes(4, 30);
+    suite.add(flush_knows_what_another_node_has_just_created).takes(2, 40);
     suite.add(scan_has_a_row_that_is_compacted_while_it_waits).takes(2, 40);
+    suite.add(tombstone_follows_a_row_that_is_compacted_while_it_is_located).takes(2, 40);
     suite.add(chain_of_views_has_each_write_at_once).takes(3, 60);
 }
 
@@ -293,8 +297,80 @@ fn flush_and_own_writes_wait_for_an_open_transaction(broker: &Broker) -> Tested 
     Ok(())
 }
 
-fn scan_has_a_row_that_is_compacted_while_it_waits() -> Tested {
-    const ROWS: usize = 4000;
+fn user_has_few_waits_and_they_end_with_their_clients() -> Tested {
+    let broker = Broker::start(options())?;
+    let (mut owner, mut kafka) = (Owner::new(&broker)?, RawClient::connect(broker.bootstrap())?);
+    let waits_max = FixedPool::FreshWaits.limits(1).per_user;
+    let outputs: Vec<_> = (0..=waits_max).map(|number| format!("out{number}")).collect();
+    let topics = outputs.iter().flat_map(|it| requests::create_topic_request(it, 1, &[]).topics);
+    let create = CreateTopicsRequest::default().with_topics(topics.collect());
+    kafka.call(7, &create.with_timeout_ms(requests::TIMEOUT_MS))?;
+    let input = requests::create_topic(&mut kafka, "calls", 1, &[])?;
+    requests::produce(&mut kafka, &input, RawBatch::of_value(r#"{"n":1}"#, now_ms()).encode())?;
+    // The worker does not exist, so no wait for one of the outputs gets an outcome.
+    owner.execute(&format!(
+        "CREATE PIPELINE stuck AS INSERT INTO out0
+           SELECT WORKER.absent(n) AS result, 'out' || n AS _topic FROM \"{input}\""
+    ))?;
+    let user = owner.user.clone();
+    let flush = Sql::at(broker.admin()).logged_in(&user, PASSWORD).begin("FLUSH out0")?;
+    let mut readers =
+        [owner, Owner::connect(&broker, user.clone())?, Owner::connect(&broker, user)?];
+    assert_eq!(count_queued(&mut readers, &outputs[..1])?, 0);
+    eventually("one wait exceeds the limit", || Ok(count_queued(&mut readers, &outputs)? == 1))?;
+    drop(flush);
+    eventually("it takes the place of the FLUSH", || {
+        Ok(count_queued(&mut readers, &outputs[1..])? == 0)
+    })
+}
+
+/// Reads topics at the same time, and counts those whose waits have no permit. One query could not name all.
+fn count_queued(readers: &mut [Owner], topics: &[String]) -> Tested<usize> {
+    let parts = topics.chunks(topics.len().div_ceil(readers.len()));
+    std::thread::scope(|scope| {
+        let mut reads = Vec::new();
+        for (reader, part) in readers.iter_mut().zip(parts) {
+            let selects: Vec<_> =
+                part.iter().map(|it| format!("SELECT 1 AS n FROM {it}")).collect();
+            reads.push(scope.spawn(move || reader.read(&selects.join(" UNION ALL "))));
+        }
+        let mut warnings = String::new();
+        for read in reads {
+            warnings += &read.join().map_err(|_| "a reader has panicked")??.1;
+        }
+        assert_eq!(warnings.matches("is not up to date").count(), topics.len(), "{warnings}");
+        Ok(warnings.matches("too many other reads are waiting").count())
+    })
+}
+
+fn flush_knows_what_another_node_has_just_created() -> Tested {
+    let mut cluster = Cluster::start_with(BINARY, 3, |it, _| it.postgres())?;
+    let mut kafka = RawClient::connect(cluster.node(1).bootstrap())?;
+    let leader = until("the metadata has a leader", || {
+        Ok(usize::try_from(kafka.call(12, &requests::metadata_request(&[]))?.controller_id.0).ok())
+    })?;
+    let follower = leader % 3 + 1;
+    let mut writer = connect(cluster.node(leader), "anyone")?;
+    cluster.node(follower).freeze()?;
+    // The follower then has several changes to apply.
+    for name in ["a", "b", "c"] {
+        run(&mut writer, &format!("CREATE TABLE {name} (id int PRIMARY KEY)"))?;
+    }
+    let flush = Sql::at(cluster.node(follower).admin()).begin("FLUSH c")?;
+    cluster.node(follower).thaw()?;
+    let lines = flush.response()?.body;
+    assert!(lines.contains("flushed"), "{lines}");
+    Ok(())
+}
+
+/// The number of rows of [`overtake_scan`], and the key whose record it replaces.
+const ROWS: usize = 5000;
+const REPLACED_KEY: &str = "4900";
+
+/// Runs the statement for a new table, whose records are all in the wrong partition for [`REPLACED_KEY`].
+/// While the statement scans it, that key gets a new record, and compaction removes the old one. Returns the
+/// rows of the statement, and the number of records in the other partition.
+fn overtake_scan(statement: fn(&str) -> String) -> Tested<(Vec<String>, usize)> {
     let options = BrokerOptions::new(BINARY).postgres().set("log.cleaner.backoff.ms", "50");
     let broker = Broker::start(options)?;
     let configs = [
@@ -303,26 +379,41 @@ fn scan_has_a_row_that_is_compacted_while_it_waits() -> Tested {
         ("min.cleanable.dirty.ratio", "0"),
     ];
     let topic =
-        requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &configs)?;
-    let line = |key: usize| format!("{key}|{{\"note\":\"{}\"}}\n", "x".repeat(1000));
-    produce_lines(&broker, &topic, &(0..ROWS).map(line).collect::<String>())?;
-    let quota = |arguments: &str| -> Tested {
+        requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 2, &configs)?;
+    let command = |arguments: &str, input: &str| -> Tested {
         let mut command = vltava();
-        command.arg("quota").args(arguments.split(' ')).env("VLTAVA_BOOTSTRAP", broker.bootstrap());
-        process::succeed(&mut command, b"", TIMEOUT).map(drop)
+        command.args(arguments.split(' ')).env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+        process::succeed(&mut command, input.as_bytes(), TIMEOUT).map(drop)
     };
-    // The scan waits after its second read, which leaves about half of the records.
-    quota("set --client-id postgres consumer_byte_rate=1")?;
+    let default = usize::try_from(partition_of_key(REPLACED_KEY.as_bytes(), 2).0)?;
+    let produce = format!("produce {topic} --key-separator | --partition {}", 1 - default);
+    let count = |partition: usize| -> Tested<usize> {
+        Ok(read_topic(broker.bootstrap(), &topic, 2)?[partition].len())
+    };
+    let value = json!({ "note": "x".repeat(1000) }).to_string();
+    let lines: Vec<_> = (0..ROWS).map(|key| format!("{key}|{value}")).collect();
+    command(&produce, &lines.join("\n"))?;
+    // The scan waits after its second read, and each has at most two batches of 1 MB.
+    command("quota set --client-id postgres consumer_byte_rate=1", "")?;
     let mut client = connect(&broker, "anyone")?;
-    let select = format!("SELECT count(*) FROM TABLE(\"{topic}\")");
-    let scan = std::thread::spawn(move || run(&mut client, &select));
+    let text = statement(&topic);
+    let scan = std::thread::spawn(move || run(&mut client, &text));
     eventually("the scan waits", || Ok(broker.stderr()?.contains("client is throttled")))?;
-    produce_lines(&broker, &topic, &line(ROWS - 500))?;
-    eventually("the old record is removed", || {
-        Ok(read_topic(broker.bootstrap(), &topic, 1)?[0].len() == ROWS)
-    })?;
-    quota("delete --client-id postgres")?;
-    assert_eq!(scan.join().map_err(|_| "the scan has panicked")??, [ROWS.to_string()]);
+    command(&produce, &format!("{REPLACED_KEY}|{value}"))?;
+    eventually("the old record is removed", || Ok(count(1 - default)? == ROWS))?;
+    command("quota delete --client-id postgres", "")?;
+    Ok((scan.join().map_err(|_| "the scan has panicked")??, count(default)?))
+}
+
+fn scan_has_a_row_that_is_compacted_while_it_waits() -> Tested {
+    let (rows, _) = overtake_scan(|topic| format!("SELECT count(*) FROM TABLE(\"{topic}\")"))?;
+    assert_eq!(rows, [ROWS.to_string()]);
+    Ok(())
+}
+
+fn tombstone_follows_a_row_that_is_compacted_while_it_is_located() -> Tested {
+    let delete = |topic: &str| format!("DELETE FROM \"{topic}\" WHERE _key = '{REPLACED_KEY}'");
+    assert_eq!(overtake_scan(delete)?.1, 0, "the tombstone is not in the partition of its row");
     Ok(())
 }
 

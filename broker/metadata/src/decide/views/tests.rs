@@ -350,6 +350,34 @@ fn only_a_table_that_sql_has_created_and_kept_declared_is_deleted() {
 }
 
 #[test]
+fn table_of_a_dropped_pipeline_is_orphaned_in_snapshots_until_it_is_declared_anew() {
+    let mut cluster = Cluster::new();
+    let none = BTreeSet::new();
+    cluster.create("t", Kind::Table, &none).unwrap();
+    let (id, mut writer) = (cluster.id("t"), cluster.statement("p", &none, false));
+    writer.uses.table = Some("t".to_owned());
+    writer.uses.writes = ["t".to_owned()].into();
+    let is_orphaned_after_snapshot = |cluster: &mut Cluster| {
+        cluster.settle();
+        cluster.image.is_orphaned_table(id)
+    };
+    cluster.commit(|image, _, _| vec![define_limited(image, None, &writer)]).unwrap();
+    assert!(!is_orphaned_after_snapshot(&mut cluster));
+    cluster.commit(|image, _, _| vec![begin_drop(image, "p")]).unwrap();
+    assert!(is_orphaned_after_snapshot(&mut cluster));
+    cluster.configure("t", "segment.ms", ConfigOperation::Set("1000".to_owned())).unwrap();
+    assert!(is_orphaned_after_snapshot(&mut cluster));
+    let mut redeclared = Cluster { image: cluster.image.clone(), ..Cluster::new() };
+    redeclared.configure("t", TABLE, ConfigOperation::Set(declaration("u"))).unwrap();
+    assert!(!is_orphaned_after_snapshot(&mut redeclared));
+
+    // No node could apply a snapshot that names a deleted topic.
+    let topics = [TopicRef::Name("t".into())];
+    cluster.commit(|image, config, _| delete_topics(image, &topics, config)).unwrap();
+    assert!(!is_orphaned_after_snapshot(&mut cluster));
+}
+
+#[test]
 fn change_that_was_prepared_before_another_one_is_rejected() {
     let mut cluster = Cluster::new();
     cluster.create("v", Kind::View, &BTreeSet::new()).unwrap();
