@@ -1,5 +1,7 @@
-//! What a lookup by key costs on the PostgreSQL port, beside PostgreSQL, and how soon it sees a new record.
+//! What a lookup by key costs on the PostgreSQL port, beside PostgreSQL, and how soon it sees a new record,
+//! in tables and in materialized views.
 
+mod chain;
 mod peer;
 mod visibility;
 
@@ -20,6 +22,7 @@ use crate::vltava::find_or_build;
 use peer::{Postgres, program};
 
 const TABLE: &str = "CREATE TABLE accounts (id bigint PRIMARY KEY, balance bigint, name text)";
+const VIEW: &str = "CREATE MATERIALIZED VIEW copies AS SELECT id, balance, name FROM accounts";
 const CLIENTS: [u32; 2] = [1, 8];
 const TIMEOUT: Duration = Duration::from_mins(1);
 const IDLE_CPU_PER_S: Duration = Duration::from_millis(100);
@@ -74,7 +77,7 @@ fn measure_postgres(size: Size) -> Tested {
     execute(&mut client, &format!("INSERT INTO accounts {rows}"))?;
     execute(&mut client, "VACUUM ANALYZE")?;
     execute(&mut client, "CHECKPOINT")?;
-    measure_lookups("PostgreSQL", &url, size, || server.cpu_time())
+    measure_lookups("PostgreSQL", &url, "accounts", size, || server.cpu_time())
 }
 
 fn measure_vltava(name: &str, cluster: &Cluster, size: Size) -> Tested {
@@ -90,9 +93,19 @@ fn measure_vltava(name: &str, cluster: &Cluster, size: Size) -> Tested {
     execute(&mut client, "CREATE INDEX ON accounts")?;
     check_plan(&mut client, "SELECT balance, name FROM accounts WHERE id = 1")?;
     load(cluster, size.rows)?;
-    measure_lookups(name, &url, size, || cluster.brokers().iter().map(Broker::cpu_time).sum())?;
+    let cpu_time = || cluster.brokers().iter().map(Broker::cpu_time).sum();
+    measure_lookups(name, &url, "accounts", size, cpu_time)?;
+    execute(&mut client, VIEW)?;
+    check_plan(&mut client, "SELECT balance, name FROM copies WHERE id = 1")?;
+    measure_lookups(&format!("{name}, view"), &url, "copies", size, cpu_time)?;
     let delays = visibility::measure(cluster, &mut client, 2 * size.seconds)?;
     println!("| {name} | from a record to its result | {} | |", cells(delays));
+    let (totals, reads) = chain::measure(&mut client, 30 * size.seconds)?;
+    println!(
+        "| {name} | from an INSERT to its result, through three views | {} | |",
+        cells(totals)
+    );
+    println!("| {name} | the same, from the commit on | {} | |", cells(reads));
     Ok(())
 }
 
@@ -141,15 +154,16 @@ fn load(cluster: &Cluster, rows: u32) -> Tested {
 fn measure_lookups(
     name: &str,
     url: &str,
+    table: &str,
     size: Size,
     cpu_time: impl Fn() -> Tested<Duration>,
 ) -> Tested {
     await_idle(&cpu_time)?;
     let warm_up = Size { seconds: size.seconds / 2, ..size };
-    until("the index is ready", || pgbench(url, warm_up, 1))?;
+    until("the index is ready", || pgbench(url, table, warm_up, 1))?;
     for clients in CLIENTS {
         let before = cpu_time()?;
-        let latencies = pgbench(url, size, clients)?.ok_or("a lookup has got a warning")?;
+        let latencies = pgbench(url, table, size, clients)?.ok_or("a lookup has got a warning")?;
         let spent = cpu_time()?.saturating_sub(before);
         let cpu_us = spent.as_secs_f64() * 1e6 / latencies.len() as f64;
         println!("| {name} | pgbench -c {clients} | {} | {cpu_us:.1} |", cells(latencies));
@@ -171,9 +185,9 @@ fn await_idle(cpu_time: &impl Fn() -> Tested<Duration>) -> Tested {
 }
 
 /// Looks up random keys, and returns the latencies. Returns `None` after a warning, such as that of a scan.
-fn pgbench(url: &str, size: Size, clients: u32) -> Tested<Option<Vec<Duration>>> {
+fn pgbench(url: &str, table: &str, size: Size, clients: u32) -> Tested<Option<Vec<Duration>>> {
     // `\gset` fails unless there is exactly one row.
-    let query = r"SELECT balance, name FROM accounts WHERE id = :id \gset";
+    let query = format!(r"SELECT balance, name FROM {table} WHERE id = :id \gset");
     let script = format!("\\set id random(1, {})\n{query}\n", size.rows);
     let logs = paths::fresh("pgbench")?;
     let mut command = program("pgbench")?;
