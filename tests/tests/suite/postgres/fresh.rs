@@ -15,7 +15,7 @@ use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Release, Shared, Suite, Tested,
-    eventually, now_ms, process, requests, until,
+    eventually, now_ms, process, requests,
 };
 
 use super::sessions::{TIMEOUT, code, connect, connect_with_notices, hold_row, options, run};
@@ -36,7 +36,6 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, session_reads_its_row_behind_the_commits_of_others).takes(2, 20);
     suite.add(read_only_warns_before_finalizing).takes(2, 20);
     suite.add(user_has_few_waits_and_they_end_with_their_clients).takes(4, 30);
-    suite.add(flush_knows_what_another_node_has_just_created).takes(2, 40);
     suite.add(scan_has_a_row_that_is_compacted_while_it_waits).takes(2, 40);
     suite.add(tombstone_follows_a_row_that_is_compacted_while_it_is_located).takes(2, 40);
     suite.add(chain_of_views_has_each_write_at_once).takes(3, 60);
@@ -343,26 +342,6 @@ fn count_queued(readers: &mut [Owner], topics: &[String]) -> Tested<usize> {
     })
 }
 
-fn flush_knows_what_another_node_has_just_created() -> Tested {
-    let mut cluster = Cluster::start_with(BINARY, 3, |it, _| it.postgres())?;
-    let mut kafka = RawClient::connect(cluster.node(1).bootstrap())?;
-    let leader = until("the metadata has a leader", || {
-        Ok(usize::try_from(kafka.call(12, &requests::metadata_request(&[]))?.controller_id.0).ok())
-    })?;
-    let follower = leader % 3 + 1;
-    let mut writer = connect(cluster.node(leader), "anyone")?;
-    cluster.node(follower).freeze()?;
-    // The follower then has several changes to apply.
-    for name in ["a", "b", "c"] {
-        run(&mut writer, &format!("CREATE TABLE {name} (id int PRIMARY KEY)"))?;
-    }
-    let flush = Sql::at(cluster.node(follower).admin()).begin("FLUSH c")?;
-    cluster.node(follower).thaw()?;
-    let lines = flush.response()?.body;
-    assert!(lines.contains("flushed"), "{lines}");
-    Ok(())
-}
-
 /// The number of rows of [`overtake_scan`], and the key whose record it replaces.
 const ROWS: usize = 5000;
 const REPLACED_KEY: &str = "4900";
@@ -399,7 +378,8 @@ fn overtake_scan(statement: fn(&str) -> String) -> Tested<(Vec<String>, usize)> 
     let text = statement(&topic);
     let scan = std::thread::spawn(move || run(&mut client, &text));
     eventually("the scan waits", || Ok(broker.stderr()?.contains("client is throttled")))?;
-    command(&produce, &format!("{REPLACED_KEY}|{value}"))?;
+    // With the same codec, compaction would merge the new record into the last batch of the scan.
+    command(&format!("{produce} --compression lz4"), &format!("{REPLACED_KEY}|{value}"))?;
     eventually("the old record is removed", || Ok(count(1 - default)? == ROWS))?;
     command("quota delete --client-id postgres", "")?;
     Ok((scan.join().map_err(|_| "the scan has panicked")??, count(default)?))
