@@ -80,6 +80,7 @@ const REGRESSION_SEEDS: &[u64] = &[
     731_015_626,
     731_018_462,
     912_010_544,
+    205_586_601_269_584,
 ];
 /// A run of more seeds than this prints its progress after each such number.
 const REPORTED_SEEDS: usize = 100;
@@ -267,7 +268,7 @@ impl World {
         // After this, a record that was sent a day earlier would be late.
         let is_quiet = state.partitions.iter().all(Partition::is_committed);
         if happens[7] && is_quiet && self.random.random_ratio(1, 10) {
-            state.now += DAY_MS;
+            state.skip_time(DAY_MS);
         }
         // Records written again after a loss may be late compared with other partitions.
         if self.program == Program::Tables {

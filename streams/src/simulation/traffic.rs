@@ -42,6 +42,20 @@ impl State {
         }
     }
 
+    /// Skips a long time in which the nodes run, but no client writes. Deposed leaders resign meanwhile.
+    /// Otherwise one would still count as in sync, although it lacks records from before that time.
+    pub(super) fn skip_time(&mut self, ms: u64) {
+        self.now += ms;
+        for partition in &mut self.partitions {
+            for node in 0..partition.replicas.len() {
+                let replica = &partition.replicas[node];
+                if replica.is_leader && replica.epoch < partition.epoch() {
+                    partition.resign(node);
+                }
+            }
+        }
+    }
+
     /// Lets other nodes act while a task on a node uses a partition.
     pub(super) fn meanwhile(&mut self, own: (usize, usize)) {
         if self.random.random_ratio(1, 100) {
