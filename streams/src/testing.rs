@@ -105,7 +105,10 @@ impl TestDriver {
     /// Declares that all records before `until` have been sent, which closes the windows up to then. See
     /// [`Pipeline::finish`](crate::Pipeline::finish).
     pub fn finish(&mut self, until: Timestamp) {
-        self.runner.tasks.values_mut().for_each(|task| _ = task.finish(until));
+        for task in self.runner.tasks.values_mut() {
+            task.resources_mut().paged.are_inputs_read = true;
+            task.finish(until);
+        }
         self.run();
     }
 

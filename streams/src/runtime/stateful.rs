@@ -509,7 +509,7 @@ impl StatefulExecutor {
     /// Appends an entry if something has changed.
     fn write(&mut self, waker: &Waker) -> Result<(), Pause> {
         self.write_changes(waker)?;
-        self.targets.on_written(&self.cx, self.steps.last(), &self.deleted_topics);
+        self.targets.on_written(&mut self.cx, self.steps.last(), &self.deleted_topics);
         Ok(())
     }
 

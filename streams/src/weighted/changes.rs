@@ -64,7 +64,7 @@ pub(super) struct Change<'a> {
 
 /// At most a page of the changes of one key and input. No row occurs twice, and no weight is 0. Retractions
 /// come first, and otherwise the rows are in the order of their bytes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Default, Debug)]
 pub struct Changes<'a>(pub(super) &'a [Change<'a>]);
 
 impl<'a> Changes<'a> {

@@ -115,20 +115,30 @@ impl<O: WeightedOperator> Hosted for O {
 pub(super) struct Host<O> {
     name: String,
     operator: O,
-    /// The initial key and its route.
-    initial: Option<[Vec<u8>; 2]>,
+    initial: Option<Initial>,
     /// Its index among the task's weighted operators.
     at: usize,
     stores: Vec<StoreId>,
     backlog: Backlog,
 }
 
+/// The initial key of an operator.
+#[derive(Clone)]
+struct Initial {
+    key: Vec<u8>,
+    /// `None` if each task calls the operator for it.
+    route: Option<Vec<u8>>,
+}
+
 impl<O: WeightedOperator> Host<O> {
     pub(super) fn new(name: &str, operator: O, route: Option<Route>) -> Self {
         let initial = operator.initial_key().map(|key| {
-            let mut bytes = Vec::new();
-            route.expect("a shuffle has placed the keys")(key, &mut bytes);
-            [key.to_vec(), bytes]
+            let route = (!operator.starts_in_each_task()).then(|| {
+                let mut bytes = Vec::new();
+                route.expect("a shuffle has placed the keys")(key, &mut bytes);
+                bytes
+            });
+            Initial { key: key.to_vec(), route }
         });
         let backlog = Backlog::new(StoreId::UNOPENED);
         Self { name: name.to_owned(), operator, initial, at: 0, stores: Vec::new(), backlog }
@@ -186,6 +196,7 @@ impl<O: WeightedOperator> Operator<Raw, Raw> for Host<O> {
             cx: TaskContext { origin: cx.origin, task: cx.task },
             budget: Budget::default(),
             has_emitted_left: false,
+            initial: None,
         };
         let applied = flush.run(self.initial.as_ref());
         next.meter.join.add(flush.out.join);
@@ -221,12 +232,15 @@ struct Flush<'a> {
     budget: Budget,
     /// Emitted rows wait in the backlog. No call may overtake them.
     has_emitted_left: bool,
+    /// The initial key, until it has had its call in this task.
+    initial: Option<&'a [u8]>,
 }
 
-impl Flush<'_> {
+impl<'a> Flush<'a> {
     /// Returns the number of the step's changes.
-    fn run(&mut self, initial: Option<&[Vec<u8>; 2]>) -> Result<usize, Halt> {
-        let Unfinished { queue, has_backlog, store, .. } = *self.unfinished();
+    fn run(&mut self, initial: Option<&'a Initial>) -> Result<usize, Halt> {
+        let Unfinished { queue, has_backlog, store, needs_start, .. } = *self.unfinished();
+        self.initial = initial.filter(|it| needs_start && self.awaits(it)).map(|it| &it.key[..]);
         let queue = self.cx.task.deferred.take(queue);
         let state_bytes = self.cx.task.state.bytes();
         let mut later = self.cx.task.paged.operators.iter().filter(|it| it.node > self.node.0);
@@ -253,9 +267,7 @@ impl Flush<'_> {
             let own = &mut paged.operators[self.at];
             (own.has_backlog, own.is_congested) = self.backlog.measure(state, paged.page_rows);
         }
-        if self.unfinished().needs_start {
-            self.start(initial)?;
-        }
+        self.start()?;
         self.with_state(|operator, state, _| operator.end_step(state));
         self.write_upserts()?;
         match self.cx.task.failures.state_bytes_max {
@@ -320,22 +332,26 @@ impl Flush<'_> {
         Ok(())
     }
 
+    /// Whether this task has yet to call the operator for its initial key.
+    fn awaits(&self, Initial { route, .. }: &Initial) -> bool {
+        let Resources { state, placement, .. } = &*self.cx.task;
+        let partition_of = |route: &[u8]| partition_of_key(route, placement.partitions.max(1)).0;
+        route.as_deref().is_none_or(|route| partition_of(route) == placement.partition)
+            && state.get(self.backlog.store, STARTED).is_none()
+    }
+
     /// Calls the operator for its initial key, once all before it have finished.
-    fn start(&mut self, initial: Option<&[Vec<u8>; 2]>) -> Result<(), Halt> {
-        let (Resources { state, paged, placement, .. }, store) =
-            (&mut *self.cx.task, self.backlog.store);
-        let initial = initial.filter(|[_, route]| {
-            partition_of_key(route, placement.partitions.max(1)).0 == placement.partition
-                && state.get(store, STARTED).is_none()
-        });
-        if let Some([key, _]) = initial {
+    fn start(&mut self) -> Result<(), Halt> {
+        if let Some(key) = self.initial {
+            let Resources { state, paged, .. } = &mut *self.cx.task;
             let is_busy = |it: &Unfinished| {
                 it.node <= self.node.0 && it.has_work(paged.now, it.node < self.node.0)
             };
             if !paged.are_inputs_read || paged.operators.iter().any(is_busy) {
                 return Ok(());
             }
-            state.put(store, STARTED, Some(b""));
+            state.put(self.backlog.store, STARTED, Some(b""));
+            self.initial = None;
             let timestamp = paged.now;
             self.apply(Page { key, input: 0, timestamp, changes: &[], cursor: None })?;
         }
@@ -394,7 +410,9 @@ impl Flush<'_> {
         let timers = (unfinished.store, &mut unfinished.due);
         let stores = self.stores;
         let watermarks = self.watermarks;
-        let mut state = State { rows, stores, outputs, timers, now, watermarks, topics };
+        let has_started = self.initial.is_none();
+        let mut state =
+            State { rows, stores, outputs, timers, now, watermarks, topics, has_started };
         work(&mut *self.operator, &mut state, &mut self.out)
     }
 

@@ -47,6 +47,11 @@ pub trait WeightedOperator: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Whether each task makes that call. Otherwise only the task of the key does.
+    fn starts_in_each_task(&self) -> bool {
+        false
+    }
+
     /// Frees the buffers that a record has made large. A task of a SQL pipeline calls it after each turn.
     fn free_buffers(&mut self) {}
 }
@@ -84,6 +89,7 @@ pub struct State<'a> {
     pub(super) now: Timestamp,
     pub(super) watermarks: Watermarks,
     pub(super) topics: &'a mut TableTopics,
+    pub(super) has_started: bool,
 }
 
 /// How far the tasks that write to an operator's task have come.
@@ -176,6 +182,12 @@ impl State<'_> {
     /// Whether an output topic accepts a record with this many bytes in its key, value and headers.
     pub fn fits(&self, topic: &str, bytes: usize) -> bool {
         self.outputs.fits(topic, bytes)
+    }
+
+    /// Whether the [initial key](WeightedOperator::initial_key) has had its first call in this task, or needs
+    /// none here.
+    pub fn has_started(&self) -> bool {
+        self.has_started
     }
 
     /// The wall clock. It does not change during a step.

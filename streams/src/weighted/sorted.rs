@@ -116,8 +116,9 @@ impl<O> Sorted<O> {
         let timers = (self.waiting, &mut Timestamp(0));
         let outputs = &task.outputs;
         let watermarks = Watermarks::default();
+        let stores = &self.stores;
         let mut state =
-            State { rows, stores: &self.stores, outputs, timers, now, watermarks, topics };
+            State { rows, stores, outputs, timers, now, watermarks, topics, has_started: true };
         self.bytes.clear();
         work(&mut self.operator, &mut state, &mut self.bytes)
             .map_err(|it| fail_record(it.reason))

@@ -116,6 +116,8 @@ impl Binder<'_> {
     ) -> Result<(), SqlError> {
         let record = relation.items[0].1;
         let span = rows.node.span;
+        // The timestamps of a computed table say when its rows were written, and not since when they hold.
+        rows.is_read_first |= table.is_derived();
         let mut key = table.primary_key.clone();
         if let Some(decoding) = table.decoding() {
             self.columns[record].decoding = Some(Arc::new(decoding));

@@ -309,7 +309,7 @@ impl<'a> Binder<'a> {
                 let mut joined =
                     self.topic_of(topic, Reading::Table { keep }, args.named("message"))?;
                 let is_read_first = args.named("read_first").map(boolean).transpose()?;
-                joined.rows.is_read_first = is_read_first.unwrap_or(false);
+                joined.rows.is_read_first = is_read_first.unwrap_or(joined.rows.is_read_first);
                 Ok(joined)
             }
             "changes" => {

@@ -56,6 +56,11 @@ impl Tree {
     pub(crate) fn is_limited(&self) -> bool {
         self.rules.limits_records || self.output.is_query || self.output.is_dry
     }
+
+    /// Whether it is that of a materialized view.
+    pub(crate) fn is_materialized(&self) -> bool {
+        self.has_only_tables && !self.output.is_query && !self.output.is_dry
+    }
 }
 
 /// A source that occurs several times, and is computed once.

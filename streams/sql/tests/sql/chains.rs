@@ -111,6 +111,7 @@ fn create(cluster: &mut Cluster, name: &str, query: &str) -> (String, Table) {
     {
         driver.send(topic, record.clone());
     }
+    driver.finish(driver.now());
     assert_eq!(
         driver.read(&plan.writes.errors).first().map(|it| it.header_text(REASON_HEADER)),
         None,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::{PartitionIndex, TopicName};
 use vltava_protocol::record::compression::Codec;
 use vltava_samples::Samples;
@@ -48,6 +50,8 @@ struct Running {
     stepper: Stepper,
     ends: BTreeMap<String, i64>,
     rows: BTreeMap<String, String>,
+    /// The number of records that it has written to its topic.
+    writes: usize,
     reasons: Vec<String>,
     /// The records of its shuffles.
     shuffled: Vec<Vec<u8>>,
@@ -58,37 +62,45 @@ impl Running {
         let counts = cluster.topics.iter().map(|(name, it)| (name.clone(), it.partitions));
         let program = plan.topology("v", None).build().unwrap();
         let stepper = Stepper::new(program, &counts.collect(), 1).unwrap();
-        let (ends, rows, reasons, shuffled) = Default::default();
-        Self { stepper, ends, rows, reasons, shuffled }
+        let (ends, rows, writes, reasons, shuffled) = Default::default();
+        Self { stepper, ends, rows, writes, reasons, shuffled }
     }
 
     /// Processes one batch of keys and values, and then restarts all tasks. Returns the rows in order.
     fn write(&mut self, topic: &str, records: &[(&str, &str)]) -> Vec<&str> {
+        self.feed(topic, records);
+        self.stepper.end_input();
+        while self.step() {}
+        self.stepper.fail_over();
+        self.rows.values().map(String::as_str).collect()
+    }
+
+    fn feed(&mut self, topic: &str, records: &[(&str, &str)]) {
         let records: Vec<_> = records.iter().map(|it| TestRecord::new(it.0, it.1)).collect();
         let end = self.ends.entry(topic.to_owned()).or_default();
         let batch = batch(*end, Codec::None, &records);
         self.stepper.feed(&TopicName::new(topic), PartitionIndex(0), batch);
         *end += records.len() as i64;
-        self.stepper.end_input();
-        let Self { stepper, rows, reasons, shuffled, .. } = self;
-        while stepper
-            .step(&mut |topic, _, record| {
-                if topic == "v" {
-                    let key = record.key_text().unwrap().to_owned();
-                    match record.value_text() {
-                        Some(row) => rows.insert(key, row.to_owned()),
-                        None => rows.remove(&key),
-                    };
-                } else if is_weighted(topic) {
-                    shuffled.extend(record.value);
-                } else {
-                    reasons.extend(record.header_text(REASON_HEADER).map(str::to_owned));
-                }
-            })
-            .unwrap()
-        {}
-        stepper.fail_over();
-        rows.values().map(String::as_str).collect()
+    }
+
+    /// Returns whether there may be more to do.
+    fn step(&mut self) -> bool {
+        let Self { stepper, rows, writes, reasons, shuffled, .. } = self;
+        let has_more = stepper.step(&mut |topic, _, record| {
+            if topic == "v" {
+                let key = record.key_text().unwrap().to_owned();
+                match record.value_text() {
+                    Some(row) => rows.insert(key, row.to_owned()),
+                    None => rows.remove(&key),
+                };
+                *writes += 1;
+            } else if is_weighted(topic) {
+                shuffled.extend(record.value);
+            } else {
+                reasons.extend(record.header_text(REASON_HEADER).map(str::to_owned));
+            }
+        });
+        has_more.unwrap()
     }
 
     fn write_orders(&mut self, topic: &str, numbers: std::ops::Range<u32>) {
@@ -132,6 +144,71 @@ fn state_grows_with_the_records_only_if_a_note_says_so() {
             grows,
             "{query}"
         );
+    }
+}
+
+/// Writes random rows to a table, and compares the view with a model. The inputs have been read after
+/// `filling` of 30 batches. Returns the number of groups, and of the view's records.
+fn fill_and_change(seed: u64, filling: usize) -> (usize, usize) {
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let mut cluster = cluster();
+    cluster.declare("CREATE TABLE items (id int PRIMARY KEY, kind text, price int)");
+    let query = "SELECT kind, count(*) AS n, percentile_disc(0.5) WITHIN GROUP (ORDER BY price) AS middle \
+        FROM items GROUP BY kind";
+    let width = random.random_range(1..=3);
+    let plan = view(&cluster, &format!("WITH (partitions = {width}) AS {query}"));
+    let mut running = Running::new(&cluster, &plan);
+    running.stepper.set_page_rows(random.random_range(2..=4));
+    let mut items = BTreeMap::new();
+    for number in 1..=30 {
+        for _ in 0..5 {
+            let [id, length, price] = [60, 20, 100].map(|end| random.random_range(0..end));
+            let kind = "k".repeat(length);
+            let row = format!(r#"{{"id":{id},"kind":"{kind}","price":{price}}}"#);
+            running.feed("items", &[(&id.to_string(), &row)]);
+            items.insert(id, (kind, price));
+        }
+        // Later changes and restarts meet a pass that has emitted only some groups.
+        let steps = if number <= filling { usize::MAX } else { random.random_range(0..6) };
+        _ = (0..steps).all(|_| running.step());
+        running.stepper.fail_over();
+        if number == filling {
+            running.stepper.end_input();
+        }
+    }
+    while running.step() {}
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    items.into_values().for_each(|(kind, price)| groups.entry(kind).or_default().push(price));
+    let expected = groups.iter_mut().map(|(kind, prices)| {
+        prices.sort_unstable();
+        let (count, middle) = (prices.len(), prices[(prices.len() - 1) / 2]);
+        format!(r#"{{"kind":"{kind}","n":{count},"middle":{middle}}}"#)
+    });
+    assert_eq!(running.rows.into_values().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
+    (groups.len(), running.writes)
+}
+
+#[test]
+fn view_that_is_filled_writes_each_group_once() {
+    for seed in 0..3 {
+        let (groups, writes) = fill_and_change(seed, 30);
+        assert_eq!(writes, groups, "seed {seed}");
+        fill_and_change(seed, 20);
+    }
+}
+
+#[test]
+fn pipeline_reads_a_view_before_the_stream_that_looks_it_up() {
+    let mut cluster = cluster();
+    let counts = view(&cluster, "AS SELECT zone, count(*) AS n FROM regions GROUP BY zone");
+    cluster.declare(&counts.declaration().unwrap().to_string());
+    cluster.create("v").partitions = 4;
+    for (table, is_first) in [("v", true), ("TABLE(v)", true), ("TABLE(refunds)", false)] {
+        let text = format!(
+            "CREATE PIPELINE p AS INSERT INTO p SELECT t.n FROM orders o JOIN {table} t ON o._key = t._key"
+        );
+        let plan = bind(&cluster, &text).unwrap();
+        assert_eq!(plan.reads.iter().any(|read| read.is_read_first), is_first, "{table}");
     }
 }
 

@@ -60,20 +60,27 @@ impl Targets {
     }
 
     /// Call this when the steps up to `last_step` have all changes of the task.
-    pub(super) fn on_written(&mut self, cx: &Execution, last_step: u64, deleted: &DeletedTopics) {
-        let task = &cx.task;
+    pub(super) fn on_written(
+        &mut self,
+        cx: &mut Execution,
+        last_step: u64,
+        deleted: &DeletedTopics,
+    ) {
         for Held { target, phase, failing_rows } in &mut self.0 {
+            let task = &mut cx.task;
             let mut ends = target.ends.iter().enumerate();
             if matches!(phase, Phase::Reading)
                 && ends.all(|(at, end)| task.position(at) >= *end && !task.is_repairing(at))
             {
                 *phase = Phase::Draining(task.resources().paged.now, task.time());
+                // The watermarks would say this too, but not while a transaction is open in a source.
+                task.resources_mut().paged.are_inputs_read = true;
             }
             if let Phase::Draining(wall_clock, time) = *phase
                 && (is_drained(cx, &target.ends, wall_clock, time) && !deleted.is_unsure(cx)
                     || planted("a reply with a backlog"))
             {
-                *failing_rows = lasting_failures(task);
+                *failing_rows = lasting_failures(&cx.task);
                 *phase = Phase::Committing(last_step);
             }
         }

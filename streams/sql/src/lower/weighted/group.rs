@@ -4,11 +4,15 @@
 //! state of a group   the spelling that it has emitted, if any | number of rows | a bag for each aggregate
 //!                    | the results that it has emitted
 //! ```
+//!
+//! While a materialized view is filled, its groups compute no results. One pass over the store emits them when
+//! the inputs have been read. So all that follows a group handles it once, and not once in each step.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use vltava_streams::weighted::{
-    Call, Halt, Out, Progress, State, WeightedOperator, push_key, read_partial,
+    Call, Changes, Halt, Out, Progress, State, WeightedOperator, push_key, read_partial,
 };
 use vltava_streams::{OperatorKind, free_if_large};
 
@@ -32,6 +36,7 @@ const GROUPS: usize = 0;
 pub(super) const NO_VALUES: &[u8] = &[NULL_GROUP[0]];
 
 #[derive(Clone, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Group {
     /// The bags are those of the current call.
     aggregates: Vec<(Aggregator, Bag)>,
@@ -40,6 +45,8 @@ pub(super) struct Group {
     only_grows: bool,
     /// Whether it emits the states of its aggregates, and not their results.
     emits_states: bool,
+    /// Whether it emits nothing until its inputs have first been read to their end.
+    awaits_inputs: bool,
     letter_header: Vec<u8>,
     buffers: [Vec<u8>; 6],
 }
@@ -73,6 +80,7 @@ impl Lowering<'_> {
             aggregates: inputs.iter().map(|it| (it.0, Bag::default())).collect(),
             has_key: !slots.is_empty(),
             only_grows: input.only_grows(self.tree.rules.derives_growth),
+            awaits_inputs: !slots.is_empty() && self.tree.is_materialized(),
             letter_header: self.letter_header(&slots),
             ..Group::default()
         };
@@ -129,19 +137,32 @@ impl Group {
         let aggregates = aggregators.iter().map(|it| (*it, Bag::default())).collect();
         Self { aggregates, has_key: true, emits_states: true, ..Self::default() }
     }
-}
 
-/// Whether the key of a subtotal ends with the reason of a failure.
-fn has_failed(key: &[u8]) -> bool {
-    let mut packed = key.strip_prefix(NO_VALUES).unwrap_or_default();
-    std::iter::from_fn(|| read_value(&mut packed)).last().is_some_and(|last| !last.is_null())
-}
+    /// Emits the groups from the key in the cursor on, unless they have been emitted already.
+    fn emit_all(
+        &mut self,
+        cursor: &[u8],
+        state: &mut State<'_>,
+        out: &mut Out,
+    ) -> Result<Progress, Halt> {
+        let mut key = cursor.to_vec();
+        loop {
+            let Some((next, _)) = state.scan(GROUPS, b"", Bound::Included(&key)).next() else {
+                return Ok(Progress::Done);
+            };
+            next.clone_into(&mut key);
+            let call = Call { input: 0, key: &key, changes: Changes::default(), cursor: None };
+            if out.is_full() || self.update(call, state, out)? != Progress::Done {
+                return Ok(Progress::Paused(key));
+            }
+            out.visit(key.len());
+            // No key is between these two.
+            key.push(0);
+        }
+    }
 
-impl WeightedOperator for Group {
-    const KIND: OperatorKind = OperatorKind::Group;
-    const STORES: &'static [&'static str] = &["", ".values"];
-
-    fn apply(
+    /// Applies the changes of one group, and replaces its results.
+    fn update(
         &mut self,
         call: Call<'_>,
         state: &mut State<'_>,
@@ -173,9 +194,10 @@ impl WeightedOperator for Group {
             }
         }
         let exists = rows > 0 || !self.has_key;
-        new.extend(exists.then_some(COMPUTED));
+        let has_results = exists && (state.has_started() || !self.awaits_inputs);
+        new.extend(has_results.then_some(COMPUTED));
         let mut aggregates = self.aggregates.iter_mut();
-        let is_done = !exists
+        let is_done = !has_results
             || aggregates.all(|(it, bag)| {
                 if self.emits_states {
                     it.write_state((owner, bag), new, state);
@@ -208,9 +230,37 @@ impl WeightedOperator for Group {
         }
         Ok(Progress::Done)
     }
+}
+
+/// Whether the key of a subtotal ends with the reason of a failure.
+fn has_failed(key: &[u8]) -> bool {
+    let mut packed = key.strip_prefix(NO_VALUES).unwrap_or_default();
+    std::iter::from_fn(|| read_value(&mut packed)).last().is_some_and(|last| !last.is_null())
+}
+
+impl WeightedOperator for Group {
+    const KIND: OperatorKind = OperatorKind::Group;
+    const STORES: &'static [&'static str] = &["", ".values"];
+
+    fn apply(
+        &mut self,
+        call: Call<'_>,
+        state: &mut State<'_>,
+        out: &mut Out,
+    ) -> Result<Progress, Halt> {
+        if self.awaits_inputs && call.key == NO_VALUES {
+            self.emit_all(call.cursor.unwrap_or_default(), state, out)
+        } else {
+            self.update(call, state, out)
+        }
+    }
 
     fn initial_key(&self) -> Option<&[u8]> {
-        (!self.has_key).then_some(NO_VALUES)
+        (!self.has_key || self.awaits_inputs).then_some(NO_VALUES)
+    }
+
+    fn starts_in_each_task(&self) -> bool {
+        self.awaits_inputs
     }
 
     fn free_buffers(&mut self) {
