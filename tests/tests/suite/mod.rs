@@ -85,6 +85,11 @@ pub(crate) fn main() -> ExitCode {
     suite.run()
 }
 
+/// The binary for a test that also has a long run. `VLTAVA_TEST_OPTIMIZED_BINARY` selects an optimized one.
+fn optimized_binary() -> String {
+    std::env::var("VLTAVA_TEST_OPTIMIZED_BINARY").unwrap_or_else(|_| BINARY.to_owned())
+}
+
 /// A command for the binary under test, with a clean environment.
 fn vltava() -> Command {
     process::isolated(BINARY)

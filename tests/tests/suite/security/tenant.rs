@@ -6,7 +6,7 @@
 //! | variable | meaning |
 //! | --- | --- |
 //! | `VLTAVA_TEST_TENANT_SECONDS` | how long the attack lasts |
-//! | `VLTAVA_TEST_TENANT_BROKER` | the absolute path of the binary, such as a release build |
+//! | `VLTAVA_TEST_OPTIMIZED_BINARY` | the absolute path of the binary, such as a release build |
 //! | `VLTAVA_TEST_TENANT_MIB` | `memory.bytes` in MiB, the bound on `RssAnon`; 512 by default |
 //! | `VLTAVA_TEST_TENANT_QUOTA` | a quota for the hostile tenant, such as `request_percentage=5` |
 
@@ -28,7 +28,7 @@ use self::http_attacks::HttpAttacks;
 use super::floods::{AT_ONCE, watch_memory};
 use super::permissions::{ALL, GROUP, Rules, TOPIC, TRANSACTIONAL_ID};
 use super::{connect_as, new_user, set_config, text};
-use crate::suite::{BINARY, vltava};
+use crate::suite::{optimized_binary, vltava};
 
 mod attacks;
 mod http_attacks;
@@ -120,7 +120,7 @@ fn attack_within(
 }
 
 fn start(has_default_limits: bool, memory_bytes: u64) -> Tested<Broker> {
-    let binary = std::env::var("VLTAVA_TEST_TENANT_BROKER").unwrap_or_else(|_| BINARY.to_owned());
+    let binary = optimized_binary();
     let mut options =
         BrokerOptions::new(&binary).secured().set("group.initial.rebalance.delay.ms", "0");
     let ports = ["--http", "127.0.0.1:0", "--registry", "127.0.0.1:0"];

@@ -17,7 +17,7 @@ use super::tables::Postgres;
 use super::tables::rows::compare_with_postgres;
 use super::tables::tpch::{self, Change};
 use super::tpch_source;
-use crate::suite::BINARY;
+use crate::suite::optimized_binary;
 use crate::suite::statements::cluster::bring_back;
 use crate::suite::statements::topics;
 
@@ -26,7 +26,7 @@ const PIPELINE: usize = 13;
 
 pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
     let numbers = tpch::numbers("17,22");
-    let binary = std::env::var("VLTAVA_TEST_TPCH_BROKER").unwrap_or_else(|_| BINARY.to_owned());
+    let binary = optimized_binary();
     let mut cluster = Cluster::start(&binary, 3)?;
     cluster.await_coordinators()?;
     let sql = Sql::at(cluster.node(1).admin());

@@ -19,8 +19,8 @@ use super::materialized::{self, CAN_FAIL, KEYLESS};
 use super::random::COLUMNS;
 use super::statements::{generate_from, ours, theirs};
 use super::typed::{self, ANY_SPELLING, Read};
-use crate::suite::BINARY;
 use crate::suite::databases::server::{Kind, Server};
+use crate::suite::optimized_binary;
 
 /// The rounds of changes after the views are created.
 const ROUNDS: usize = 3;
@@ -36,7 +36,8 @@ pub(crate) fn chains_of_views_equal_postgresql() -> Tested {
     let mut oracle = Client::connect(&server.address("postgres"), NoTls)?;
     oracle
         .batch_execute("SET jit = off; SET timezone = 'UTC'; CREATE VIEW clock AS SELECT now()")?;
-    let options = BrokerOptions::new(BINARY).postgres().set("log.durability", "page-cache");
+    let options =
+        BrokerOptions::new(optimized_binary()).postgres().set("log.durability", "page-cache");
     let options = options.set("num.partitions", &PARTITIONS.to_string());
     // On a busy machine, tasks with a low priority could exceed the time limit of a read.
     let broker = Broker::start(options.set("streams.niceness", "0"))?;
