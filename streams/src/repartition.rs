@@ -307,6 +307,12 @@ impl WatermarkSchedule {
         (is_for_all, progress)
     }
 
+    /// Lets all partitions get a watermark with the next entry.
+    pub(crate) fn make_due(&mut self) {
+        self.last = None;
+        self.sent = None;
+    }
+
     /// Call this if only the partitions with new records got a watermark.
     pub(crate) fn on_some(&mut self) {
         self.sent = None;

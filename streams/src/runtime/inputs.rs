@@ -207,12 +207,12 @@ impl Inputs {
         view.is_current().then_some(view.high_watermark)
     }
 
-    /// An end that an input has had since the task was activated, including the records of open transactions.
-    /// A leader on another node reports one with each response, also while there is more to read.
-    pub(crate) fn reported_end(&self, input: usize) -> Option<Offset> {
+    /// The offsets that an input has had at some time since the task was activated. A leader on another node
+    /// reports them with each response, also while there is more to read.
+    pub(crate) fn reported_view(&self, input: usize) -> Option<View> {
         let reader = &self.all[input].reader;
         let reported = reader.response().and_then(Result::ok).map(|response| response.view);
-        Some(reader.view()).filter(|view| view.is_in_sync).or(reported).map(|view| view.end())
+        Some(reader.view()).filter(|view| view.is_in_sync).or(reported)
     }
 
     /// `None` if there is more to read here; otherwise whether this node is in contact with the leaders.

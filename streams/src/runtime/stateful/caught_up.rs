@@ -2,12 +2,13 @@
 //!
 //! A stream waits until its tables have been read. If a table keeps getting records with old timestamps, its
 //! tasks never become idle, and their time never reaches the present. So their watermarks say this too. It
-//! involves no clock, because those of two nodes can differ.
+//! involves no clock, because those of two nodes can differ. The groups of a view wait in the same way.
 
 use vltava_protocol::ids::Offset;
 use vltava_protocol::version::ClusterVersion;
 
 use super::execution::Execution;
+use crate::log_access::View;
 use crate::repartition::is_repartition;
 
 /// Whether a task has caught up since its activation.
@@ -31,7 +32,11 @@ impl CaughtUp {
         if self.ends.is_none() {
             let inputs = cx.inputs.statuses().enumerate();
             let inputs = inputs.filter(|(_, status)| !is_repartition(&status.tp.topic));
-            self.ends = inputs.map(|(at, _)| Some((at, cx.inputs.reported_end(at)?))).collect();
+            // A lookup needs the rows behind an open transaction too. A view adds them when it ends.
+            let is_view = cx.pipeline.program().view.is_some();
+            let end = |view: View| if is_view { view.high_watermark } else { view.end() };
+            self.ends =
+                inputs.map(|(at, _)| Some((at, end(cx.inputs.reported_view(at)?)))).collect();
         }
         let Some(ends) = &self.ends else { return };
         let resources = cx.task.resources();

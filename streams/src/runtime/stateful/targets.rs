@@ -73,7 +73,7 @@ impl Targets {
                 && ends.all(|(at, end)| task.position(at) >= *end && !task.is_repairing(at))
             {
                 *phase = Phase::Draining(task.resources().paged.now, task.time());
-                // The watermarks would say this too, but not while a transaction is open in a source.
+                // The tasks upstream have replied already, so their watermarks need not be awaited.
                 task.resources_mut().paged.are_inputs_read = true;
             }
             if let Phase::Draining(wall_clock, time) = *phase

@@ -83,6 +83,7 @@ impl Timekeeper {
             // It is not idle while a worker has yet to respond, or pages are left.
             self.watermarks.on_read();
         }
+        self.announce_filled_view(cx);
         let (to_all, progress) = self.watermarks.on_write(partitions, time, progress, cx.now);
         if to_all && partitions > 0 {
             self.caught_up.advance(cx);
@@ -92,6 +93,20 @@ impl Timekeeper {
             self.watermarks.on_some();
         }
         self.written_time = cx.task.time();
+    }
+
+    /// Makes watermarks due when the task of a view has just caught up, and returns whether it has. The next
+    /// groups wait for that, and no other watermark follows while a transaction is open in a source.
+    fn announce_filled_view(&mut self, cx: &mut Execution) -> bool {
+        let is_view = cx.pipeline.program().view.is_some();
+        if !is_view || self.caught_up.is_reached || cx.task.repartitions() == 0 {
+            return false;
+        }
+        self.caught_up.advance(cx);
+        if self.caught_up.is_reached {
+            self.watermarks.make_due();
+        }
+        self.caught_up.is_reached
     }
 
     pub(super) fn on_committed(&mut self, fired_before: Timestamp) {
@@ -109,6 +124,7 @@ impl Timekeeper {
         let next_idle = cx.update_clocks();
         let (has_more, next) = self.run_timers(cx);
         let has_pages = self.wake(cx);
+        cx.has_changes |= self.announce_filled_view(cx);
         let paged = &cx.task.resources().paged;
         // The wall clock can jump.
         let left_ms = paged.next_due().map(|due| due.0.saturating_sub(paged.now.0).clamp(0, 1000));

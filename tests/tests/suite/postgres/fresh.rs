@@ -33,6 +33,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, table_that_has_lost_its_pipeline_or_its_rows_warns);
     suite.add_with(broker, view_is_not_read_without_the_writes_of_its_transaction);
     suite.add_with(broker, flush_and_own_writes_wait_for_an_open_transaction).takes(2, 30);
+    suite.add_with(broker, view_is_filled_without_a_reader_behind_an_open_transaction);
     suite.add_with(broker, session_reads_its_row_behind_the_commits_of_others).takes(2, 20);
     suite.add(read_only_warns_before_finalizing).takes(2, 20);
     suite.add(user_has_few_waits_and_they_end_with_their_clients).takes(4, 30);
@@ -294,6 +295,21 @@ fn flush_and_own_writes_wait_for_an_open_transaction(broker: &Broker) -> Tested 
     assert_eq!(other.rows("FLUSH counted; SELECT n FROM counted")?, ["2"]);
     assert_eq!(writer.rows("SELECT count(*) FROM blocked")?, ["2"]);
     Ok(())
+}
+
+fn view_is_filled_without_a_reader_behind_an_open_transaction(broker: &Broker) -> Tested {
+    let (mut owner, mut kafka) = (Owner::new(broker)?, RawClient::connect(broker.bootstrap())?);
+    let input = requests::create_topic(&mut kafka, "unread", 2, &[])?;
+    // With old timestamps, only the end of the input can complete the groups.
+    requests::produce(&mut kafka, &input, RawBatch::of_value(r#"{"id":1}"#, 1000).encode())?;
+    let _producer = hold_row(broker, &input, 1)?;
+    owner.execute(&format!(
+        "CREATE MATERIALIZED VIEW sizes WITH (partitions = 2) AS SELECT n, count(*) AS ids
+         FROM (SELECT id, count(*) AS n FROM \"{input}\" GROUP BY id) g GROUP BY n WITH NO DATA"
+    ))?;
+    eventually("the view has its row", || {
+        Ok(read_topic(broker.bootstrap(), "sizes", 2)?.concat().len() == 1)
+    })
 }
 
 fn user_has_few_waits_and_they_end_with_their_clients() -> Tested {
