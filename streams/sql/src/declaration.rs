@@ -208,9 +208,12 @@ impl Declaration {
         // Otherwise, a new column gives a type to a field that queries can read already.
         let keeps_columns =
             if old.has_all_columns() { columns.starts_with(&before) } else { columns == before };
+        // The first column of the type `uuid` brings its option.
+        let had_uuids = old.columns.iter().any(|(_, ty)| ty.name.text == "uuid");
+        let is_harmless = |it: &(&str, &str)| *it == DERIVED || it.0 == "uuids" && !had_uuids;
         keeps_columns
             && self.primary_key == old.primary_key
-            && self.options.symmetric_difference(&old.options).all(|it| *it == DERIVED)
+            && self.options.symmetric_difference(&old.options).all(is_harmless)
     }
 
     /// `None` if the records are read like those of any topic.

@@ -44,6 +44,7 @@ pub enum SqlState {
     StaleStatement,
     CardinalityViolation,
     DataException,
+    StringDataRightTruncation,
     NumericValueOutOfRange,
     InvalidDatetimeFormat,
     DivisionByZero,
@@ -105,7 +106,7 @@ pub enum SqlState {
 impl SqlState {
     /// The SQLSTATE of a failing row. Its reason comes from the header of a record, which has no code.
     pub fn of_failure(reason: &str) -> Self {
-        const CAUSES: [(&str, SqlState); 9] = [
+        const CAUSES: [(&str, SqlState); 10] = [
             ("division by zero", SqlState::DivisionByZero),
             ("the number is out of range", SqlState::NumericValueOutOfRange),
             ("a number has more than", SqlState::NumericValueOutOfRange),
@@ -113,6 +114,7 @@ impl SqlState {
             ("the text is not a valid time", SqlState::InvalidDatetimeFormat),
             ("the text is not a valid interval", SqlState::InvalidDatetimeFormat),
             ("the text is not a valid", SqlState::InvalidTextRepresentation),
+            ("the text is too long for", SqlState::StringDataRightTruncation),
             ("a subquery that is used as a value", SqlState::CardinalityViolation),
             ("the record takes too much work", SqlState::ProgramLimitExceeded),
         ];
@@ -128,6 +130,7 @@ impl SqlState {
             Self::FeatureNotSupported | Self::StaleStatement => "0A000",
             Self::CardinalityViolation => "21000",
             Self::DataException => "22000",
+            Self::StringDataRightTruncation => "22001",
             Self::NumericValueOutOfRange => "22003",
             Self::InvalidDatetimeFormat => "22007",
             Self::DivisionByZero => "22012",

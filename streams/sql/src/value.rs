@@ -16,6 +16,7 @@ mod row;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time;
+pub(crate) mod topic_key;
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -14,7 +14,7 @@ use crate::ast::{Delete, Expr, ExprKind, Insert, Name, Statement, TableName};
 use crate::catalog::Catalog;
 use crate::column::{Argument, ColumnType, Shape};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::{Binding, CastType, Scope, Typing, children, compile};
+use crate::expr::{Binding, Cast, CastType, Scope, Typing, children, compile};
 use crate::lower::timestamp;
 use crate::plan::inference::{Basis, Context, Inference};
 use crate::value::{Arena, Failure, OwnedValue, Value, record_key, with_arena};
@@ -230,8 +230,10 @@ impl<'a> Execution<'a> {
         let span = row[0].span;
         let mut fields = Vec::new();
         for (column, expr) in columns.iter().zip(row) {
+            let cast = self.assignment(column, expr)?;
             let value = self.evaluate(expr)?;
-            let value = self.assign(column, expr, value).map_err(|it| it.within(&column.name));
+            let value = self.assign(cast, expr, value).and_then(|it| column.fit_length(it));
+            let value = value.map_err(|it| it.within(&column.name));
             fields.push((column.name.as_str(), value.map_err(failed_at(expr.span))?));
         }
         let field = |name: &str| fields.iter().find(|it| it.0 == name).map(|it| it.1);
@@ -264,14 +266,21 @@ impl<'a> Execution<'a> {
         self.count(Record { key, value: Some(value), time, partitions: Vec::new() })
     }
 
+    /// The cast of `expr` to the type of its column. It rejects the types that PostgreSQL does not assign.
+    fn assignment(&mut self, column: &TargetColumn, expr: &Expr) -> Result<Option<Cast>, SqlError> {
+        let Some(to) = column.cast.filter(|it| it.is_typed) else { return Ok(column.cast) };
+        let mut inference = Inference::new(self, Basis::Certain);
+        inference.assignment(expr, &column.name, (column.ty, to)).map(Some)
+    }
+
     /// Casts the value of `expr` to the type of its column.
     fn assign(
         &self,
-        column: &TargetColumn,
+        cast: Option<Cast>,
         expr: &Expr,
         value: Value<'a>,
     ) -> Result<Value<'a>, Failure> {
-        let Some(to) = column.cast.filter(|_| !value.is_null()) else { return Ok(value) };
+        let Some(to) = cast.filter(|_| !value.is_null()) else { return Ok(value) };
         if to.to != CastType::Json || to.is_array {
             return to.apply(value, false, self.arena);
         }

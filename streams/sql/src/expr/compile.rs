@@ -429,6 +429,9 @@ impl Compiler<'_> {
         let code = match operation {
             None => combine(expr, function, args)?,
             Some(Operation::Quotient) => Code::empty(expr).function(&number::QUOTIENT, args)?,
+            Some(Operation::IntegerHex) => {
+                Code::empty(expr).function(&functions::text::INTEGER_HEX, args)?
+            }
             Some(Operation::Cast(to)) => {
                 let is_try = matches!(expr.kind, ExprKind::Cast { is_try: true, .. });
                 Code::empty(expr).cast(to, is_try, args.swap_remove(0))?

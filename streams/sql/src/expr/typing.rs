@@ -25,6 +25,8 @@ pub(crate) enum Operation {
     Cast(Cast),
     /// A division that truncates.
     Quotient,
+    /// `to_hex` of an integer with 32 bits.
+    IntegerHex,
     /// `||` with an array. It has whether each operand is one.
     Concat([bool; 2]),
 }

@@ -73,6 +73,8 @@ struct Call {
 #[derive(Clone)]
 pub(super) struct Groups {
     aggregates: Arc<Aggregates>,
+    /// The bounds of its windows that fail a result if they are not valid times. Others are then NULL.
+    checked_bounds: Vec<Slot>,
     pub(super) keys: Vec<Slot>,
     pub(super) window: Option<Window>,
 }
@@ -152,12 +154,20 @@ impl Lowering<'_> {
         } else {
             self.accumulate(records, plan, (&aggregates, keep), distinct).version(&version)
         };
-        let groups = Groups { aggregates, keys: input.key.slots.clone(), window: window.clone() };
+        let groups = self.groups(aggregates, plan, needed);
         if let Some(window) = window.as_ref().filter(|_| tree.options.emits_updates()) {
             return self.early_results(records, groups, window.clone());
         }
         let is_table = window.is_none();
         Branch { is_table, is_settled: is_table, ..self.branch(records, Layout::Groups(groups)) }
+    }
+
+    fn groups(&self, aggregates: Arc<Aggregates>, plan: &Aggregation, needed: &Slots) -> Groups {
+        let bounds = plan.window.iter().flat_map(|window| [window.start, window.end]);
+        let is_checked = |slot: &Slot| self.tree.rules.has_typed_values && needed.contains(slot);
+        let checked_bounds = bounds.filter(is_checked).collect();
+        let (keys, window) = (plan.input.key.slots.clone(), plan.window.clone());
+        Groups { aggregates, checked_bounds, keys, window }
     }
 
     /// The columns whose [spelling](super::spelling) the rows of a group carry: its whole key, or none.
@@ -450,6 +460,9 @@ impl Groups {
         let mut state = State::new(record.value)?;
         if let Some(window) = &self.window {
             [slots[window.start], slots[window.end]] = bounds(window, record)?;
+            if self.checked_bounds.iter().any(|slot| slots[*slot].is_null()) {
+                return Err(value::time::out_of_range());
+            }
         }
         for call in &self.aggregates.calls {
             let mut part = state.part(call.id)?;

@@ -16,13 +16,13 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use vltava_streams::{Buffer, RawRecord};
 
 use super::spelling::Spelling;
 use crate::plan::hash;
 use crate::plan::tree::{Column, Key, KeyForm, Slot};
+pub(super) use crate::value::topic_key::{NULL_TEXT, binary, value_of};
+use crate::value::topic_key::{binary_json, plain_key};
 use crate::value::{self, Arena, Failure, RowWriter, Value, read_value, with_arena, write_value};
 
 /// The most bytes of a key with state. Each task keeps several buffers for its largest key.
@@ -38,11 +38,7 @@ pub(super) const SPELLING: u8 = 0xfd;
 pub(super) const NULL_GROUP: &[u8] = &[0xff, 0];
 /// The key of the rows that a join of tables only counts, because their own key has a NULL.
 pub(crate) const DROPPED_ROWS: &[u8] = b"\xff\xffdropped rows";
-/// The text of a key that is a single NULL.
-pub(super) const NULL_TEXT: &[u8] = b"[null]";
 const MISSING: u32 = u32::MAX;
-/// How bytes that are not UTF-8 are a value.
-const BINARY: (&str, &str) = ("{\"base64\":\"", "\"}");
 
 /// The columns of a row.
 #[derive(Clone)]
@@ -281,8 +277,7 @@ pub(crate) fn topic_key<'a>(
 ) -> Result<Option<&'a [u8]>, Failure> {
     match values {
         [] => Ok(Some(b"all")),
-        [value] => binary(*value, arena)
-            .map_or_else(|| value::record_key(values, arena), |it| Ok(Some(it))),
+        [value] => plain_key(*value, arena),
         _ => value::record_key(values, arena),
     }
 }
@@ -298,32 +293,9 @@ pub(crate) fn readable_key(key: &[u8]) -> String {
         let bytes = written.unwrap_or(key);
         match str::from_utf8(bytes) {
             Ok(text) if !text.contains('\0') => text.to_owned(),
-            _ => format!("{}{}{}", BINARY.0, BASE64_STANDARD.encode(bytes), BINARY.1),
+            _ => binary_json(bytes),
         }
     })
-}
-
-/// The key or a header of a record as a value: its text, or `{"base64": …}` if it is not UTF-8.
-pub(super) fn value_of<'a>(bytes: Option<&'a [u8]>, arena: &'a Arena) -> Value<'a> {
-    let Some(bytes) = bytes else { return Value::Null };
-    str::from_utf8(bytes).map_or_else(
-        |_| {
-            Value::Json(arena.text(&format!(
-                "{}{}{}",
-                BINARY.0,
-                BASE64_STANDARD.encode(bytes),
-                BINARY.1
-            )))
-        },
-        Value::Text,
-    )
-}
-
-/// The bytes of a value that [`value_of`] has encoded.
-pub(super) fn binary<'a>(value: Value<'_>, arena: &'a Arena) -> Option<&'a [u8]> {
-    let Value::Json(object) = value else { return None };
-    let encoded = object.strip_prefix(BINARY.0)?.strip_suffix(BINARY.1)?;
-    Some(arena.bytes(&BASE64_STANDARD.decode(encoded).ok()?))
 }
 
 /// Writes the key and the value of an internal record as JSON. It writes nothing for a user's record.

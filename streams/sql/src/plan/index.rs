@@ -14,6 +14,7 @@ use crate::ast::{BinaryOperator, Expr, ExprKind, TableName, Target};
 use crate::error::SqlError;
 use crate::expr::{OneOf, Program, Run, to_bool};
 use crate::pg_catalog::is_catalog_topic;
+use crate::value::topic_key::{KeyKind, is_key_of};
 use crate::value::{Arena, Decimal, Failure, Value, record_key};
 
 /// With more keys, a query scans.
@@ -32,6 +33,8 @@ pub struct LookupKeys {
 pub(crate) struct KeyConditions {
     columns: Vec<Arc<OneOf>>,
     is_whole_key: bool,
+    /// See [`Column::has_marked_keys`].
+    has_marks: bool,
 }
 
 impl Binder<'_> {
@@ -54,6 +57,10 @@ impl Binder<'_> {
             names.join(", ")
         );
         let record = *record;
+        // Earlier dialects ignore a derived declaration, but must find all rows too.
+        let is_result = matches!(self.catalog.declaration(topic), Ok(Some(it)) if it.is_derived());
+        let has_marks = is_result && names.len() == 1;
+        self.columns[record].has_marked_keys = has_marks;
         let mut columns = Vec::new();
         for name in names {
             let cast = relation.items.iter().find(|(own, _)| own.as_ref() == Some(&name));
@@ -66,7 +73,10 @@ impl Binder<'_> {
         let run: Run = Arc::new(move |values, arena| {
             // NULL equals nothing, so no lookup asks for it.
             let expected = record_key(&values[1..], arena)?;
-            if expected.is_some() && expected != record_key(&values[..1], arena)? {
+            if expected.is_some()
+                && expected != record_key(&values[..1], arena)?
+                && !(has_marks && is_key_of(values[0], values[1], arena)?)
+            {
                 return Err(Failure::new(&reason));
             }
             Ok(Value::Bool(true))
@@ -176,12 +186,17 @@ impl KeyConditions {
         if columns.is_empty() {
             return Some(Err("no condition with =, IN or = ANY gives its key or the start of it"));
         }
-        Some(Ok(Self { is_whole_key: columns.len() == indexed.len(), columns }))
+        let is_whole_key = columns.len() == indexed.len();
+        Some(Ok(Self { columns, is_whole_key, has_marks: record.has_marked_keys }))
     }
 
     /// The condition among the steps of a scan on a column that is a whole key.
     pub(super) fn on_column(ops: &[Op], column: Slot) -> Option<Self> {
-        Some(Self { columns: vec![condition_on(ops, column)?], is_whole_key: true })
+        Some(Self {
+            columns: vec![condition_on(ops, column)?],
+            is_whole_key: true,
+            has_marks: false,
+        })
     }
 
     /// `slots` has the parameters. The error says why the query must scan.
@@ -204,6 +219,12 @@ impl KeyConditions {
         }
         let mut keys = LookupKeys::default();
         for mut row in rows {
+            // Of the values that can be looked up, only a text can follow another kind.
+            if let ([Value::Text(text)], true) = (&row[..], self.has_marks)
+                && KeyKind::Other.may_have(text.as_bytes())
+            {
+                keys.exact.push(KeyKind::Text.key(text.as_bytes(), false).into_owned().into());
+            }
             if self.is_whole_key {
                 keys.exact.extend(record_key(&row, arena)?.map(Bytes::copy_from_slice));
             } else {

@@ -45,6 +45,7 @@ impl Binder<'_> {
             key,
             is_copy,
             has_null_key: self.rules.allows_null_key,
+            marks_keys: false,
             time: None,
             headers: None,
             topic: None,

@@ -9,7 +9,7 @@ use super::Binder;
 use super::index::key_columns;
 use super::inference::Basis;
 use super::options::Format;
-use super::tree::{Member, Output, Slot};
+use super::tree::{KeyForm, Member, Output, Slot};
 use crate::ast::{CreatePipeline, Name, Target, TypeName};
 use crate::column::{ColumnType, Shape};
 use crate::declaration::{ANY, Declaration, ResultTable};
@@ -41,6 +41,13 @@ impl Binder<'_> {
             primary_key: key_columns(output, &self.columns).unwrap_or_default(),
             has_one_row: key.slots.is_empty(),
         };
+        if let ([slot], KeyForm::Typed, None) = (&key.slots[..], key.form, &output.key_encoder) {
+            output.marks_keys = !output.is_copy
+                && matches!(
+                    self.certain_type(*slot),
+                    None | Some(ColumnType::Text | ColumnType::Array(_))
+                );
+        }
         if output.value_encoder.is_none() {
             self.declare_columns(output, spans, &mut result)?;
         } else if !matches!(self.options.format, Some(Format::Schema(_))) {

@@ -173,6 +173,8 @@ pub(crate) struct Column {
     pub(crate) is_date: bool,
     /// Of a record that a query reads from a table with an index: the columns of that index.
     pub(crate) index: Option<Vec<Slot>>,
+    /// Of such a record: whether its key may have a [mark](crate::value::topic_key).
+    pub(crate) has_marked_keys: bool,
     /// Of a record: how the declaration of its table reads it.
     pub(crate) decoding: Option<Arc<Decoding>>,
     /// Of a record: the schema of its values, in the version of the statement.
@@ -510,6 +512,8 @@ pub(crate) struct Output {
     pub(crate) is_copy: bool,
     /// Whether a table can have a row whose only key is NULL.
     pub(crate) has_null_key: bool,
+    /// Whether weighted rows whose keys have the same text get [marks](crate::value::topic_key).
+    pub(crate) marks_keys: bool,
     pub(crate) key_encoder: Option<Arc<Encoder>>,
     pub(crate) key_types: KeyTypes,
     pub(crate) value_encoder: Option<Arc<Encoder>>,

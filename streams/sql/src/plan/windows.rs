@@ -14,7 +14,7 @@ use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::Expr;
 use crate::error::SqlError;
 use crate::expr::{Program, Run};
-use crate::value::{Failure, Interval, Value};
+use crate::value::{Failure, Interval, Value, time};
 
 /// The most windows that one record may be in.
 const OVERLAP_MAX: u64 = 1000;
@@ -226,7 +226,8 @@ fn time_of(value: Value<'_>) -> Result<Timestamp, Failure> {
 fn only_bound(windows: TimeWindows, at: usize) -> Run {
     Arc::new(move |values, _| {
         let window = windows.windows_at(time_of(values[0])?).next();
-        Ok(window.map_or(Value::Null, |it| Value::from_millis([it.start, it.end][at].0)))
+        let bound = window.and_then(|it| [it.start, it.end][at].0.checked_mul(1000));
+        time::checked(bound).map(Value::Instant)
     })
 }
 

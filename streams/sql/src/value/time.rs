@@ -10,7 +10,11 @@ use super::{Failure, Value};
 /// The time, if it is within the years 1 to 9999.
 pub(crate) fn checked(micros: impl Into<Option<i64>>) -> Result<i64, Failure> {
     let micros = micros.into().filter(|micros| is_valid(*micros));
-    micros.ok_or_else(|| Failure::new("the time is not within the years 1 to 9999"))
+    micros.ok_or_else(out_of_range)
+}
+
+pub(crate) fn out_of_range() -> Failure {
+    Failure::new("the time is not within the years 1 to 9999")
 }
 
 pub(super) fn write_date(civil: Civil, out: &mut Writer<'_>) {

@@ -24,6 +24,22 @@ pub(super) struct TargetColumn {
     pub(super) ty: ColumnType,
     /// `None` if values are written as they are.
     pub(super) cast: Option<Cast>,
+    /// The most characters of a `varchar`, in a dialect with typed values.
+    length_max: Option<usize>,
+}
+
+impl TargetColumn {
+    /// Rejects a text that is too long. As in PostgreSQL, further spaces are removed instead.
+    pub(super) fn fit_length<'a>(&self, value: Value<'a>) -> Result<Value<'a>, Failure> {
+        let (Some(most), Value::Text(text)) = (self.length_max, value) else { return Ok(value) };
+        match text.char_indices().nth(most) {
+            None => Ok(value),
+            Some((end, _)) if text[end..].bytes().all(|it| it == b' ') => {
+                Ok(Value::Text(&text[..end]))
+            }
+            Some(_) => Err(Failure::new(format_args!("the text is too long for varchar({most})"))),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -83,7 +99,10 @@ impl Target {
             if let Some(cast) = &mut cast {
                 cast.is_typed = rules.has_typed_values;
             }
-            columns.push(TargetColumn { name: name.clone(), ty, cast });
+            let is_limited = rules.has_typed_values
+                && matches!(declared.name.text.as_str(), "varchar" | "character varying");
+            let length_max = declared.args.first().filter(|_| is_limited).map(|it| *it as usize);
+            columns.push(TargetColumn { name: name.clone(), ty, cast, length_max });
         }
         if columns.is_empty() {
             let fields = value_encoder.as_ref().and_then(Encoder::columns).unwrap_or_default();
@@ -96,6 +115,7 @@ impl Target {
                         key_encoder.is_none() && table.primary_key.contains(&field.name),
                     )
                     .map(Cast::from),
+                    length_max: None,
                 }
             }));
         }
@@ -133,7 +153,7 @@ impl Target {
         let other = name.respelled(self.columns.iter().map(|it| it.name.as_str()));
         let Name { text, span } =
             other.as_ref().filter(|_| self.rules.ignores_case).unwrap_or(name);
-        let column = |ty| Ok(TargetColumn { name: text.clone(), ty, cast: None });
+        let column = |ty| Ok(TargetColumn { name: text.clone(), ty, cast: None, length_max: None });
         let (message, state) = match text.as_str() {
             KEY if self.key == [KEY] => return column(ColumnType::Text),
             TIME => return column(ColumnType::TimestampTz),

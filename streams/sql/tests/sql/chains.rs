@@ -54,9 +54,7 @@ fn stage(random: &mut ChaCha8Rng) -> String {
     let totals = select(&mut |it, _| it[4]);
     let mut keys = Vec::new();
     let groups = select(&mut |it, random| {
-        // In a topic, the text "[null]" has the key of NULL, and the text "1.5" that of the number.
-        let is_key =
-            random.random_bool(0.15) && (!keys.is_empty() || !["s", "j", "raw"].contains(&it[0]));
+        let is_key = random.random_bool(0.15);
         keys.extend(is_key.then(|| format!("x.{}", it[0])));
         if is_key { it[0] } else { it[4] }
     });
@@ -191,6 +189,51 @@ fn rows_types_and_key_do_not_depend_on_the_cuts() {
         );
     }
     assert!((cases(10)..cases(35)).contains(&with_keys), "{with_keys}");
+}
+
+#[test]
+fn groups_whose_keys_have_one_text_are_all_in_a_view() {
+    const VALUES: &str =
+        r#"1|"1"|{"base64":"MQ=="}|{"base64":"Mf90ZXh0"}|null|"[null]"|[null]|true|"true""#;
+    let counts = "SELECT raw, count(*) AS n FROM t GROUP BY raw";
+    let mut marked = 0;
+    for seed in 0..cases(10) {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let (mut changed, mut fresh) = (cluster(), cluster());
+        let mut current = BTreeMap::new();
+        for _ in 0..40 {
+            let id = random.random_range(0..8);
+            let row = format!(r#"{{"id":{id},"raw":{}}}"#, one_of(VALUES, &mut random));
+            let record = TestRecord::new(id.to_string(), row);
+            changed.send("t", record.clone());
+            current.insert(id, record);
+        }
+        for record in current.into_values() {
+            fresh.send("t", record);
+        }
+        let rows = |cluster: &Cluster, query: &str| {
+            let answer = cluster.run(&plan(cluster, query), Mode::Answer, LIMITS).unwrap();
+            assert_eq!(answer.rejected_count, 0, "seed {seed}: {query}");
+            sorted(values(&answer)).join(" ")
+        };
+        let (_, table) = create(&mut changed, "view", counts);
+        assert_eq!(table, create(&mut fresh, "view", counts).1, "seed {seed}");
+        assert_eq!(table, create(&mut changed, "view_copy", "SELECT * FROM view").1, "seed {seed}");
+        changed.indexes.push(("view", "raw"));
+        assert_eq!(rows(&changed, "SELECT * FROM view"), rows(&changed, counts), "seed {seed}");
+        marked += table.keys().filter(|key| key.ends_with(b"\xfftext")).count();
+        for (ty, value) in [("string", "'1'"), ("number", "1"), ("string", "'[null]'")] {
+            let query =
+                format!("SELECT * FROM view WHERE jsonb_typeof(raw) = '{ty}' AND raw = {value}");
+            let keys = plan(&changed, &query).lookup_keys("view").unwrap().unwrap().exact;
+            let mut found = changed.clone();
+            found
+                .records
+                .retain(|(_, it)| keys.iter().any(|key| it.key.as_deref() == Some(&key[..])));
+            assert_eq!(rows(&found, &query), rows(&changed, &query), "seed {seed}: {query}");
+        }
+    }
+    assert!(marked > 5, "{marked}");
 }
 
 #[test]

@@ -117,6 +117,13 @@ fn writes_normalize_their_keys_and_convert_their_values() {
 }
 
 #[test]
+fn first_column_of_uuids_extends_a_table() {
+    let table = |rest: &str| Declaration::parse(&format!("CREATE TABLE t (a {rest}")).unwrap();
+    assert!(table("int, b uuid) WITH (uuids = 'checked')").extends(&table("int)")));
+    assert!(!table("uuid, b uuid) WITH (uuids = 'checked')").extends(&table("uuid)")));
+}
+
+#[test]
 fn stored_statement_keeps_the_meaning_of_a_compacted_topic() {
     for is_compacted in [false, true] {
         let mut cluster = cluster();

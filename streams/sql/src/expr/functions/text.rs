@@ -8,6 +8,10 @@ use super::{Args, Function};
 use crate::expr::Outcome;
 use crate::value::{Arena, Failure, Value, Writer, json};
 
+pub(in crate::expr) const INTEGER_HEX: Function = Function::new("", &[Integer], |args| {
+    written(args.arena, &|out| write!(out, "{:x}", args.integer(0) & i64::from(u32::MAX)))
+});
+
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new("length char_length character_length", &[Text], |args| {
         Ok(Value::integer(length(args.text(0))))

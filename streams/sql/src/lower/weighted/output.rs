@@ -1,7 +1,8 @@
 //! Turns weighted rows into upserts: for the result, for a worker, or for a stream that looks them up.
 //!
 //! A step makes the finished record of each row, so that only that step can fail. The operator then writes
-//! the least record of each key. Further ones count as failing.
+//! the least record of each key. Further ones count as failing. If keys get
+//! [marks](crate::value::topic_key), those of the operator end with the number of their kind.
 //!
 //! ```text
 //! record    value | time i64, or -1 | for each header: part with its name, part with its value
@@ -10,13 +11,14 @@
 //! check     when its timer is due i64 | the time that the writers must pass i64
 //! ```
 
+use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::free_if_large;
 use vltava_streams::weighted::{
-    Call, Halt, Out, Progress, State, Weight, Weighted, WeightedOperator, planted, push_key,
+    Call, Halt, Out, Progress, Route, State, Weight, Weighted, WeightedOperator, planted, push_key,
 };
 use vltava_streams::{OperatorKind, RawRecord, Timestamp};
 
@@ -31,6 +33,7 @@ use crate::lower::top::write_order;
 use crate::lower::{Branch, Lowering, Records, Row, Write};
 use crate::plan::tree::weighted::{TableSource, Upserts, Weighted as Operator};
 use crate::plan::tree::{Key, KeyForm, Node, Slots, Source, Store};
+use crate::value::topic_key::KeyKind;
 use crate::value::{Arena, Failure, Value};
 
 const LEAST: usize = 0;
@@ -50,13 +53,16 @@ impl Lowering<'_> {
     ) -> Records {
         let root = &self.tree.root;
         let output = &self.tree.output;
-        let shape = format!("{} by ({})", output.origin, self.shaped_texts(&key.slots).join(", "));
+        let mut shape =
+            format!("{} by ({})", output.origin, self.shaped_texts(&key.slots).join(", "));
+        shape.extend(output.marks_keys.then_some(" and its kind"));
         let store = Store { name: "result".to_owned(), shape, filters: Vec::new() };
         let rows = match &*root.source {
             Source::Weighted(Operator::Source(it)) if output.is_copy => self.copies(it, writer),
             _ => self.computed(key, writer, &store.name),
         };
-        let least = Least { target: target.to_owned(), ..self.least(root) };
+        let marks_keys = output.marks_keys;
+        let least = Least { target: target.to_owned(), marks_keys, ..self.least(root) };
         self.operator_rows(vec![rows], &store, least, &[]).into_records()
     }
 
@@ -76,9 +82,22 @@ impl Lowering<'_> {
             };
             let mut record = arena.buffer();
             write_record(&writer, slots, None, arena, &mut record)?;
-            out.emit(limit_key(key.unwrap_or(NULL_GROUP))?, &record);
+            let key = limit_key(key.unwrap_or(NULL_GROUP))?;
+            if writer.output.marks_keys {
+                let mut with_kind = arena.buffer();
+                with_kind.extend_from_slice(key);
+                with_kind.push(KeyKind::of(slots[own.slots[0]], arena) as u8);
+                out.emit(&with_kind, &record);
+            } else {
+                out.emit(key, &record);
+            }
             Ok(())
         });
+        if tree.output.marks_keys {
+            // All kinds of one text reach the same task.
+            let route: Route = |key, out| key.split_last().is_some_and(|it| route_text(it.1, out));
+            return self.arrange_by(table, (Some(&key.slots), route), name, (&write, None));
+        }
         if tree.output.key_encoder.is_some() {
             // A schema can give different texts the same bytes.
             return self.arrange_by(table, (None, route_text), name, (&write, None));
@@ -197,6 +216,8 @@ struct Least {
     ahead: Duration,
     /// See [`Check`].
     delays_letters: bool,
+    /// Whether each key ends with the number of its [`KeyKind`].
+    marks_keys: bool,
     stored: Vec<u8>,
     buffer: Vec<u8>,
 }
@@ -269,7 +290,69 @@ fn report_further(key: &[u8], state: &State<'_>, out: &mut Out) -> Result<(), Ha
     Ok(())
 }
 
+/// The plain text and the kind of a key that ends with the number of that kind.
+fn split_kind(key: &[u8]) -> Result<(&[u8], KeyKind), Halt> {
+    let (number, plain) = key.split_last().ok_or_else(Halt::damaged)?;
+    Ok((plain, *KeyKind::ALL.get(usize::from(*number)).ok_or_else(Halt::damaged)?))
+}
+
+/// The first of these kinds that has written a record for a plain key, with that record.
+fn first_written<'s>(
+    plain: &[u8],
+    kinds: &[KeyKind],
+    state: &'s State<'_>,
+) -> Option<(KeyKind, &'s [u8])> {
+    kinds.iter().filter(|kind| kind.may_have(plain)).find_map(|&kind| {
+        let stored = state.get(LEAST, &[plain, &[kind as u8]].concat())?;
+        Some((kind, stored.get(size_of::<i64>()..)?.strip_prefix(&[1])?))
+    })
+}
+
+/// After a key has got or lost its record, lets the next kind give up the plain key or take it. So the keys
+/// in the topic depend only on the current rows.
+fn move_next_kind(
+    key: &[u8],
+    is_written: bool,
+    state: &State<'_>,
+    out: &mut Out,
+) -> Result<(), Halt> {
+    let (plain, kind) = split_kind(key)?;
+    let (earlier, rest) = KeyKind::ALL.split_at(kind as usize);
+    if let Some((next, record)) = first_written(plain, &rest[1..], state)
+        && first_written(plain, earlier, state).is_none()
+    {
+        if !is_written {
+            out.upsert(&next.key(plain, false), None);
+        }
+        upsert(&next.key(plain, !is_written), record, out)?;
+    }
+    Ok(())
+}
+
+fn upsert(key: &[u8], record: &[u8], out: &mut Out) -> Result<(), Halt> {
+    let (value, time, mut headers) = read_record(record)?;
+    let upsert = out.upsert(key, Some(value));
+    if time != Timestamp::NONE {
+        upsert.set_timestamp(time);
+    }
+    while !headers.is_empty() {
+        let mut part = || read_part(&mut headers).map_err(|_| Halt::damaged());
+        upsert.set_header(&String::from_utf8_lossy(part()?.unwrap_or_default()), part()?);
+    }
+    Ok(())
+}
+
 impl Least {
+    /// The key of the records that it writes for one of its own keys.
+    fn written_key<'k>(&self, key: &'k [u8], state: &State<'_>) -> Result<Cow<'k, [u8]>, Halt> {
+        if !self.marks_keys {
+            return Ok(key.into());
+        }
+        let (plain, kind) = split_kind(key)?;
+        let is_first = first_written(plain, &KeyKind::ALL[..kind as usize], state).is_none();
+        Ok(kind.key(plain, is_first))
+    }
+
     /// Writes a record, or counts it as failing. Returns whether it has written it. That does not depend on
     /// the record alone, so the caller stores it.
     fn write(
@@ -279,7 +362,7 @@ impl Least {
         state: &State<'_>,
         out: &mut Out,
     ) -> Result<bool, Halt> {
-        let (value, time, mut headers) = read_record(record)?;
+        let (value, time, _) = read_record(record)?;
         let checked = if state.fits(&self.target, key.len() + record.len()) {
             check_ahead(time, out.timestamp().max(state.now()), self.ahead)
         } else {
@@ -289,14 +372,7 @@ impl Least {
             out.fail(value, 1, failure);
             return Ok(false);
         }
-        let upsert = out.upsert(key, Some(value));
-        if time != Timestamp::NONE {
-            upsert.set_timestamp(time);
-        }
-        while !headers.is_empty() {
-            let mut part = || read_part(&mut headers).map_err(|_| Halt::damaged());
-            upsert.set_header(&String::from_utf8_lossy(part()?.unwrap_or_default()), part()?);
-        }
+        upsert(&self.written_key(key, state)?, record, out)?;
         Ok(true)
     }
 }
@@ -355,7 +431,10 @@ impl WeightedOperator for Least {
             out.count_failing(-Weight::from(before.is_some() && !was_written));
             is_written = least.map_or(Ok(false), |it| self.write(key, it, state, out))?;
             if was_written && !is_written {
-                out.upsert(key, None);
+                out.upsert(&self.written_key(key, state)?, None);
+            }
+            if self.marks_keys && was_written != is_written {
+                move_next_kind(key, is_written, state, out)?;
             }
         }
         self.buffer.clear();

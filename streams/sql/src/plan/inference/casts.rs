@@ -48,6 +48,10 @@ impl Inference<'_> {
             ExprKind::Call(call) if call.name.text == "abs" => {
                 result = all[0].ty().filter(|ty| ty.is_integer());
             }
+            ExprKind::Call(call) if call.name.text == "to_hex" => {
+                let is_narrow = matches!(all[0].ty(), Some(ColumnType::SmallInt | Integer));
+                operation = is_narrow.then_some(Operation::IntegerHex);
+            }
             // Its first argument may have been cast for the comparison.
             ExprKind::Call(call) if call.name.text == "nullif" => {
                 result = all[0].target.and(all[0].ty());
@@ -66,6 +70,29 @@ impl Inference<'_> {
         let operands = all.iter().map(|it| it.target.map(|ty| ty.cast().after(source(it))));
         let result = result.map(|ty| ty.cast().after(Text.cast()));
         Ok(Typing { operands: operands.collect(), operation, result })
+    }
+
+    /// The cast that stores an expression in a column, which has the type `ty` and the cast `to`.
+    pub(crate) fn assignment(
+        &mut self,
+        expr: &Expr,
+        column: &str,
+        (ty, to): (ColumnType, Cast),
+    ) -> Result<Cast, SqlError> {
+        let Some(from) = self.operand(expr).shape.scalar() else { return Ok(to) };
+        // A client's array of a type that it does not know arrives as one of texts.
+        let is_untyped = from == Text.array() && matches!(expr.kind, ExprKind::Parameter(_));
+        if is_assignable(from, ty) || is_untyped && matches!(ty, Array(_)) {
+            return Ok(to.after(from.cast()));
+        }
+        let message =
+            format!("{column} has the type {}, and this has the type {}", ty.name(), from.name());
+        let help = match ty {
+            Jsonb if from != Text => "write to_jsonb(value)".to_owned(),
+            _ if has_cast(from, ty) || from == Jsonb => format!("cast it to {}", ty.name()),
+            _ => format!("write a value of the type {}", ty.name()),
+        };
+        Err(SqlError::new(expr.span, message, help).with_state(SqlState::DatatypeMismatch))
     }
 
     /// A comparison with the casts of its operands written out, so that it can be taken apart.
@@ -185,6 +212,8 @@ impl Inference<'_> {
             Concat | JsonContains if are_jsonb([&*left, &*right]) => {
                 unify(vec![left, right], symbol(operator))?;
             }
+            Concat if left.is_jsonb() && right.ty() == Some(Text) => left.target = Some(Text),
+            Concat if right.is_jsonb() && left.ty() == Some(Text) => right.target = Some(Text),
             _ if left.is_open() || right.is_open() => {}
             JsonContains if is_array(left) || is_array(right) => {
                 self.compare(vec![left, right], operator, span)?;
@@ -277,14 +306,24 @@ impl Inference<'_> {
                 convert_array(array, element, false, span)?;
             }
             ("array_cat", [array, other]) => convert_array(array, other, true, span)?,
-            ("array_to_string", [array, ..]) if is_array(array) => {
+            // JSON has another text for a time. A boolean must not be cast, because it is printed as `t`.
+            ("array_to_string", [array, ..])
+                if array.shape.element().may_be_time() && is_array(array) =>
+            {
                 array.target = Some(Text.array());
             }
             ("concat" | "concat_ws" | "format", all) => {
-                all.iter_mut().filter(|it| is_array(it)).for_each(|it| it.target = Some(Text));
+                let needs_cast = |it: &Operand<'_>| is_array(it) || it.is_jsonb();
+                all.iter_mut().filter(|it| needs_cast(it)).for_each(|it| it.target = Some(Text));
             }
             ("to_jsonb" | "to_json", [time]) if time.ty().is_some() && time.shape.may_be_time() => {
                 time.convert(Jsonb);
+            }
+            ("jsonb_build_object" | "json_build_object", all) => {
+                let names = all.iter_mut().step_by(2);
+                for name in names.filter(|it| it.ty().is_some_and(ColumnType::is_time)) {
+                    name.convert(Jsonb);
+                }
             }
             ("sum" | "avg", [value]) => value.require(Param::Amount, name)?,
             ("bool_and" | "bool_or" | "every", [value]) => value.require(Param::Bool, name)?,
@@ -323,6 +362,10 @@ impl Operand<'_> {
             None => self.is_literal && to != Text,
         };
         self.target = needs_cast.then_some(to);
+    }
+
+    fn is_jsonb(&self) -> bool {
+        self.shape.scalar() == Some(Jsonb)
     }
 
     fn require_boolean(&mut self) -> Checked {
@@ -427,6 +470,14 @@ fn has_cast(from: ColumnType, to: ColumnType) -> bool {
         (Text, _) | (_, Text | Jsonb) => true,
         (number, Boolean) | (Boolean, number) if number.is_integer() => true,
         _ => from.common(to).is_some(),
+    }
+}
+
+/// Whether PostgreSQL converts a value for a column without an explicit cast.
+fn is_assignable(from: ColumnType, to: ColumnType) -> bool {
+    match (from, to) {
+        (Array(from), Array(to)) => is_assignable(*from, *to),
+        _ => to == Text || from.common(to).is_some(),
     }
 }
 

@@ -93,7 +93,7 @@ impl Pipeline {
         Ok(self.stepper.step(&mut |topic, is_internal, record| {
             if topic == "results" {
                 self.written += 1;
-                let key = record.key_text().unwrap().to_owned();
+                let key = String::from_utf8_lossy(record.key.as_deref().unwrap()).into_owned();
                 match record.value_text() {
                     Some(row) => self.rows.insert(key, row.to_owned()),
                     None => self.rows.remove(&key),

@@ -88,11 +88,50 @@ pub(crate) fn typed_values_equal_postgresql() -> Tested {
             failures.push(format!("{text}\n  {way}: {found:?}\n  PostgreSQL: {expected:?}"));
         }
     }
+    failures.extend(wrong_assignments([&mut oracle, &mut port])?);
     failures.sort_unstable_by_key(String::len);
     let shortest = &failures[..failures.len().min(40)];
     assert!(failures.is_empty(), "{} cases fail:\n{}", failures.len(), shortest.join("\n"));
     assert!(with_rows > cases / 2 && errors > cases / 20, "{with_rows} have rows, {errors} fail");
     Ok(())
+}
+
+/// Inserts a value of each type into a column of each type. Returns the cases whose outcomes differ.
+fn wrong_assignments(mut clients: [&mut Client; 2]) -> Tested<Vec<String>> {
+    let mut types: Vec<_> = COLUMNS.iter().map(|(_, ty, values)| (*ty, values[1])).collect();
+    types.extend([
+        ("jsonb", r#"{"a": [1]}"#),
+        ("varchar(2)", "a  "),
+        ("numeric(3, 1)", "2.55"),
+        ("boolean[]", "{t,NULL}"),
+        ("timestamptz[]", r#"{"2024-02-29 23:30-01"}"#),
+    ]);
+    let columns: Vec<_> = (0..).zip(&types).map(|(at, (ty, _))| format!("c{at} {ty}")).collect();
+    let create = format!("CREATE TABLE assigned (k integer PRIMARY KEY, {})", columns.join(", "));
+    for client in &mut clients {
+        client.batch_execute(&create)?;
+    }
+    let typed = types.iter().map(|(ty, value)| format!("'{value}'::{ty}"));
+    let others = ["NULL", "NULL::date", "2.5", "'ab  '::text", "5000000001"].map(str::to_owned);
+    let mut failures = Vec::new();
+    let mut key = 0;
+    for value in typed.chain(others) {
+        for (at, (ty, _)) in types.iter().enumerate() {
+            key += 1;
+            let insert = format!("INSERT INTO assigned (k, c{at}) VALUES ({key}, {value})");
+            let [expected, found] = clients
+                .each_mut()
+                .map(|client| client.batch_execute(&insert).map_err(|it| it.code().cloned()));
+            if found != expected {
+                failures.push(format!("{value} as {ty}: {found:?}\n  PostgreSQL: {expected:?}"));
+            }
+        }
+    }
+    let [expected, found] = clients.map(|client| read(client, "SELECT * FROM assigned", None));
+    let (expected, found) = (expected?.1, found?.1);
+    let missing = expected.iter().filter(|row| !found.contains(row));
+    failures.extend(missing.map(|row| format!("only PostgreSQL has the row {row}")));
+    Ok(failures)
 }
 
 pub(super) fn declaration(table: &str) -> String {
