@@ -23,6 +23,7 @@ use vltava_streams::weighted::{
 use vltava_streams::{OperatorKind, RawRecord, Timestamp};
 
 use super::{WriteRow, route_text};
+use crate::declaration::Declaration;
 use crate::lower::bytes::{
     NULL_GROUP, damaged, gather, key_of, length_of, limit_key, read_part, topic_key,
 };
@@ -154,8 +155,14 @@ impl Lowering<'_> {
 
     fn least(&self, input: &Node) -> Least {
         use Operator::{Changes, Group, Source as Scan};
-        let is_in_order =
-            matches!(*input.source, Source::Weighted(Scan(_) | Changes(_) | Group(_)));
+        let is_in_order = match *input.source {
+            // A row of an earlier result may get its plain key before it loses its marked one.
+            Source::Weighted(Scan(_)) if self.tree.output.marks_keys => {
+                !self.tree.uses.tables.values().any(Declaration::is_derived)
+            }
+            Source::Weighted(Scan(_) | Changes(_) | Group(_)) => true,
+            _ => false,
+        };
         let delays_letters = !is_in_order && !self.tree.output.is_query && !self.tree.output.is_dry;
         Least { ahead: self.tree.options.ahead, delays_letters, ..Least::default() }
     }

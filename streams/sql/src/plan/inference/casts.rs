@@ -88,7 +88,7 @@ impl Inference<'_> {
         let message =
             format!("{column} has the type {}, and this has the type {}", ty.name(), from.name());
         let help = match ty {
-            Jsonb if from != Text => "write to_jsonb(value)".to_owned(),
+            Jsonb if from != Text => "convert it with the function to_jsonb".to_owned(),
             _ if has_cast(from, ty) || from == Jsonb => format!("cast it to {}", ty.name()),
             _ => format!("write a value of the type {}", ty.name()),
         };
