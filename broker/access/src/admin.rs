@@ -238,24 +238,7 @@ impl Access {
         changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
-        let may = |access: &Self, change: &ConfigChange| match &change.target {
-            ConfigTarget::Topic(name) => {
-                access.check_change(Operation::AlterConfigs, TopicKey::Name(name))?;
-                for (key, operation) in &change.operations {
-                    if let (TABLE, ConfigOperation::Set(text)) = (key.as_str(), operation) {
-                        access.check_table_name(name, text)?;
-                    }
-                }
-                access.check_placement(change.sets_placement(&self.node.metadata.image()))
-            }
-            ConfigTarget::Resource(ResourceKind::Group, name) => {
-                access.check(Operation::AlterConfigs, Resource::Group(name))?;
-                access.check_dead_letter_topic(change)
-            }
-            ConfigTarget::Broker(_) | ConfigTarget::Resource(ResourceKind::ClientMetrics, _) => {
-                access.check(Operation::AlterConfigs, Resource::Cluster)
-            }
-        };
+        let may = Self::check_config_change;
         let owner = self.owner_setting();
         let alter = async |it: Controller, mut changes: Vec<ConfigChange>| {
             for change in &mut changes {
@@ -267,6 +250,50 @@ impl Access {
             it.alter_configs(self.limited(), changes, validate_only).await
         };
         self.change_each(changes, validate_only, actions::configure, may, alter).await
+    }
+
+    /// Sets or removes the declaration of a topic, unless that would change the result of a view.
+    pub async fn declare_table(
+        &self,
+        topic: &str,
+        table: Option<&Declaration>,
+    ) -> Result<(), ControlError> {
+        let set = |table: &Declaration| ConfigOperation::Set(table.to_string());
+        let config = ConfigChange {
+            target: ConfigTarget::Topic(topic.to_owned()),
+            replaces: false,
+            operations: vec![(TABLE.to_owned(), table.map_or(ConfigOperation::Delete, set))],
+        };
+        let extends = |old: &str| {
+            table.is_some_and(|new| Declaration::parse(old).is_ok_and(|old| new.extends(&old)))
+        };
+        self.wait_for_audit_quota().await;
+        let change = self.begin(|| actions::configure(&config));
+        let mut change = change.allowed_by(|access| access.check_config_change(&config))?;
+        change
+            .commit(async |it| it.declare_table(self.limited(), (topic, &config), &extends).await)
+            .await
+    }
+
+    fn check_config_change(&self, change: &ConfigChange) -> Result<(), ErrorCode> {
+        match &change.target {
+            ConfigTarget::Topic(name) => {
+                self.check_change(Operation::AlterConfigs, TopicKey::Name(name))?;
+                for (key, operation) in &change.operations {
+                    if let (TABLE, ConfigOperation::Set(text)) = (key.as_str(), operation) {
+                        self.check_table_name(name, text)?;
+                    }
+                }
+                self.check_placement(change.sets_placement(&self.node.metadata.image()))
+            }
+            ConfigTarget::Resource(ResourceKind::Group, name) => {
+                self.check(Operation::AlterConfigs, Resource::Group(name))?;
+                self.check_dead_letter_topic(change)
+            }
+            ConfigTarget::Broker(_) | ConfigTarget::Resource(ResourceKind::ClientMetrics, _) => {
+                self.check(Operation::AlterConfigs, Resource::Cluster)
+            }
+        }
     }
 
     /// Release 1.0 accepts `read_uncommitted` and ignores it, so it cannot be rejected before finalizing.

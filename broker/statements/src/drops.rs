@@ -13,7 +13,6 @@ use tokio::time::timeout;
 use vltava_access::{Access, Action, Change};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::topic::TABLE;
-use vltava_metadata::decide::configs::ConfigOperation;
 use vltava_metadata::decide::statements::{begin_drop, fenced};
 use vltava_metadata::decide::views::{self, DropPlan, DropRequest, plan_drop};
 use vltava_metadata::security::{Operation, Resource};
@@ -122,7 +121,7 @@ impl SqlAccess<'_> {
             notes.push(format!("table {} dropped, and the topic {topic} deleted", table(topic)));
         }
         for topic in &plan.undeclared {
-            let changed = self.change_declaration(topic, ConfigOperation::Delete, span).await;
+            let changed = self.change_declaration(topic, None, span).await;
             changed.map_err(|error| after_part(error, &notes[skipped..]))?;
             notes.push(format!(
                 "table {} dropped; the topic {topic} and its records stay",

@@ -38,7 +38,7 @@ impl Relation {
 
 impl SqlAccess<'_> {
     /// The metadata with all changes that were made before this call, on any node.
-    pub(super) async fn newest_image(self) -> Result<Arc<MetadataImage>, StatementError> {
+    pub async fn newest_image(self) -> Result<Arc<MetadataImage>, StatementError> {
         let image = self.node().controller.newest_image().await;
         image.map_err(|error| StatementError::Failed(error.to_string()))
     }

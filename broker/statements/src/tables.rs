@@ -5,15 +5,13 @@
 //! then reject that name.
 
 use vltava_access::statements::MissingPermission;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
-use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::decide::views::ViewRejection;
 use vltava_metadata::decide::{ControlError, NewTopic};
-use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
 use vltava_metadata::security::acl::ResourceType;
 use vltava_metadata::views::Dependent;
-use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_sql::ast::CreateTable;
 use vltava_sql::{Declaration, SECOND_DIALECT, Span, SqlError, SqlState};
 
@@ -77,8 +75,7 @@ impl SqlAccess<'_> {
             let error = SqlError::new(span, message, "write CREATE OR REPLACE TABLE");
             return Err(StatementError::Invalid(error.with_state(SqlState::DuplicateTable)));
         }
-        self.check_views_of(&image, &existing, &table, span)?;
-        self.change_declaration(topic, ConfigOperation::Set(table.to_string()), span).await?;
+        self.change_declaration(topic, Some(&table), span).await?;
         let mut notes = Vec::new();
         if existing.config.get("cleanup.policy").is_none_or(|it| it != "compact")
             && existing.config.get("retention.ms").is_none_or(|it| it != "-1")
@@ -101,28 +98,6 @@ impl SqlAccess<'_> {
         Ok(Some(notes))
     }
 
-    /// Rejects a declaration that changes the result of a view. A materialized one keeps its copy of the old
-    /// declaration, so it would no longer equal its query.
-    fn check_views_of(
-        self,
-        image: &MetadataImage,
-        topic: &TopicImage,
-        table: &Declaration,
-        span: Span,
-    ) -> Result<(), StatementError> {
-        let old = topic.config.get(TABLE).and_then(|text| Declaration::parse(text).ok());
-        let is_view = |it: &Dependent| !matches!(it, Dependent::Pipeline(_));
-        let by = image.dependents(topic.id).into_iter().find(is_view);
-        let Some(by) = by.filter(|_| old.is_none_or(|old| !table.extends(&old))) else {
-            return Ok(());
-        };
-        // Only a caller who may declare the topic learns what depends on it.
-        self.require_on(Operation::AlterConfigs, &topic.name, span)?;
-        let needed = ViewRejection::Needed { relation: topic.name.to_string(), by };
-        let help = |_: &Dependent| "drop that view first; until then, columns can only be added at the end";
-        Err(self.rejected_for_dependent(needed.into(), span, help))
-    }
-
     async fn create_topic_of(self, table: &Declaration, span: Span) -> Result<(), StatementError> {
         let text = table.to_string();
         let configs = [("cleanup.policy", "compact"), (ROWS, ROWS_TABLE), (TABLE, &text)];
@@ -141,19 +116,18 @@ impl SqlAccess<'_> {
         created.map_err(|it| self.topic_error(&it, Operation::Create, &table.topic, span))
     }
 
+    /// Sets or removes the declaration of a topic.
     pub(super) async fn change_declaration(
         self,
         topic: &str,
-        operation: ConfigOperation,
+        table: Option<&Declaration>,
         span: Span,
     ) -> Result<(), StatementError> {
-        let change = ConfigChange {
-            target: ConfigTarget::Topic(topic.to_owned()),
-            replaces: false,
-            operations: vec![(TABLE.to_owned(), operation)],
-        };
-        let changed = self.0.clone().alter_configs(vec![change], false).await.remove(0);
-        changed.map_err(|it| self.topic_error(&it, Operation::AlterConfigs, topic, span))
+        let help = |_: &Dependent| "drop that view first; until then, columns can only be added at the end";
+        self.0.declare_table(topic, table).await.map_err(|error| match error {
+            ControlError::View(_) => self.rejected_for_dependent(error, span, help),
+            _ => self.topic_error(&error, Operation::AlterConfigs, topic, span),
+        })
     }
 
     fn topic_error(

@@ -29,11 +29,12 @@ use super::{SqlAccess, WAIT};
 
 impl SqlAccess<'_> {
     /// Creates or replaces a plain view. `bound` is the result of [`vltava_sql::View::new`], whose error is
-    /// audited too. Returns whether it has replaced one.
+    /// audited too, and `before` is an image from before that call. Returns whether it has replaced one.
     pub async fn create_view(
         self,
         create: &CreateView,
         bound: Result<vltava_sql::View, SqlError>,
+        before: &MetadataImage,
     ) -> Result<bool, StatementError> {
         self.wait_for_audit_quota().await;
         let mut change = self.begin(|| {
@@ -42,7 +43,7 @@ impl SqlAccess<'_> {
             Action::new("view.create", "view", &create.name.text).and("statement", text)
         });
         let stored =
-            SqlAccess(&Access::clone(&change)).store_view(&mut change, create, bound).await;
+            SqlAccess(&Access::clone(&change)).store_view(&mut change, create, bound, before).await;
         finish(change, stored.as_ref().err());
         stored
     }
@@ -52,6 +53,7 @@ impl SqlAccess<'_> {
         change: &mut Change,
         create: &CreateView,
         bound: Result<vltava_sql::View, SqlError>,
+        before: &MetadataImage,
     ) -> Result<bool, StatementError> {
         let Name { text: name, span } = &create.name;
         self.require_on(Operation::Create, name, *span)?;
@@ -80,8 +82,9 @@ impl SqlAccess<'_> {
             definition: Definition { text, aliases, columns },
             inputs: inputs.ok_or_else(|| view_error(&ViewRejection::Changed, *span))?,
         };
-        let stored =
-            change.commit(async |it| it.define_view(self.limited(), replaced, &view).await).await;
+        let stored = change
+            .commit(async |it| it.define_view(self.limited(), replaced, (&view, before)).await)
+            .await;
         let help = |_: &Dependent| {
             "it has a copy of the old query: create a view with another name, and replace the dependent \
              with a statement that reads that"

@@ -13,7 +13,7 @@ use super::{ControlError, Decision, NewTopic, create_topics, fresh};
 use crate::config::BrokerConfig;
 use crate::config::layers::Overrides;
 use crate::config::topic::TABLE;
-use crate::image::{MetadataImage, TopicKind};
+use crate::image::{MetadataImage, TopicImage, TopicKind};
 use crate::limits::Limit;
 use crate::records::MetadataRecord;
 use crate::security::acl::USER;
@@ -248,11 +248,41 @@ pub fn check_inputs(
     new: &NewStatement,
 ) -> Result<(), ViewRejection> {
     let mut inputs = new.uses.reads.keys().filter_map(|input| bound.topic(input));
-    let is_unchanged = inputs.all(|then| {
-        let now = image.topic_by_id(then.id);
-        now.is_some_and(|now| now.config.get(TABLE) == then.config.get(TABLE))
-    });
+    let is_unchanged = inputs.all(|then| keeps_declaration(image, then));
     if is_unchanged || new.dialect < 3 { Ok(()) } else { Err(ViewRejection::Changed) }
+}
+
+/// Like [`check_inputs`], for a plain view.
+pub fn check_view_inputs(
+    image: &MetadataImage,
+    bound: &MetadataImage,
+    view: &View,
+) -> Result<(), ViewRejection> {
+    let mut inputs = view.inputs.values().filter_map(|input| bound.topic_by_id(*input));
+    let is_unchanged = inputs.all(|then| keeps_declaration(image, then));
+    if is_unchanged { Ok(()) } else { Err(ViewRejection::Changed) }
+}
+
+/// Whether a topic of an older image still exists, with the same declaration.
+fn keeps_declaration(image: &MetadataImage, then: &TopicImage) -> bool {
+    image.topic_by_id(then.id).is_some_and(|now| now.config.get(TABLE) == then.config.get(TABLE))
+}
+
+/// Rejects a change of a topic's declaration if a view reads the topic, unless the new declaration `extends`
+/// the old one. A materialized view keeps its copy of the old one, so it would no longer equal its query.
+pub fn check_declaration(
+    image: &MetadataImage,
+    topic: &str,
+    extends: &dyn Fn(&str) -> bool,
+) -> Result<(), ViewRejection> {
+    let Some(old) = image.topic(topic) else { return Ok(()) };
+    let is_view = |it: &Dependent| !matches!(it, Dependent::Pipeline(_));
+    match image.dependents(old.id).into_iter().find(is_view) {
+        Some(by) if !old.config.get(TABLE).is_some_and(|text| extends(text)) => {
+            Err(ViewRejection::Needed { relation: topic.to_owned(), by })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Rejects a new reader of a materialized view whose columns or key are about to change.

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use vltava_metadata::MetadataImage;
+use vltava_metadata::decide::configs::{self, ConfigChange};
 use vltava_metadata::decide::limits::{self, Limited};
 use vltava_metadata::decide::statements::NewStatement;
 use vltava_metadata::decide::{ControlError, Decision, NewTopic, views};
@@ -21,15 +22,32 @@ impl Controller {
         self.change(decide).await?.into_iter().collect()
     }
 
-    /// Creates a plain view, or replaces the one with this id.
+    /// Creates a plain view that was planned with the image `bound`, or replaces the one with this id.
     pub async fn define_view(
         &self,
         by: Option<Limited<'_>>,
         replaced: Option<RelationId>,
-        view: &View,
+        (view, bound): (&View, &MetadataImage),
     ) -> Result<(), ControlError> {
-        self.change_views(&|image| vec![views::define(image, by, (replaced, view), &mut random_id)])
-            .await
+        self.change_views(&|image| match views::check_view_inputs(image, bound, view) {
+            Ok(()) => vec![views::define(image, by, (replaced, view), &mut random_id)],
+            Err(rejection) => vec![Err(rejection.into())],
+        })
+        .await
+    }
+
+    /// Makes a change of a topic's declaration, if [its views allow that](views::check_declaration).
+    pub async fn declare_table(
+        &self,
+        by: Option<Limited<'_>>,
+        (topic, change): (&str, &ConfigChange),
+        extends: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<(), ControlError> {
+        let decide = |image: &MetadataImage| match views::check_declaration(image, topic, extends) {
+            Ok(()) => configs::alter_all(image, std::slice::from_ref(change), &self.config),
+            Err(rejection) => vec![Err(rejection.into())],
+        };
+        self.change_within(by, decide).await?.into_iter().collect()
     }
 
     /// Stores a statement that was planned with the image `bound`. A new materialized view is created

@@ -23,9 +23,10 @@ const REBUILD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Runner<'_> {
     pub(super) fn create_view(&mut self, create: &CreateView) -> Result<(), Stop> {
-        self.session.wait(self.session.sql().await_declarations())??;
+        let image = self.session.wait(self.session.sql().newest_image())??;
         let bound = self.bind_view(create)?;
-        let replaces = self.session.complete(self.session.sql().create_view(create, bound))??;
+        let replaces =
+            self.session.complete(self.session.sql().create_view(create, bound, &image))??;
         self.say(format!(
             "view {} {}",
             create.name.text,

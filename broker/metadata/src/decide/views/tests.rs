@@ -399,15 +399,30 @@ fn change_that_was_prepared_before_another_one_is_rejected() {
 }
 
 #[test]
-fn statement_is_rejected_if_an_input_was_declared_anew_after_binding() {
+fn reader_is_rejected_if_an_input_was_declared_anew_after_binding() {
     let mut cluster = Cluster::new();
     cluster.create("t", Kind::Table, &BTreeSet::new()).unwrap();
     let (bound, new) =
         (cluster.image.clone(), cluster.statement("m", &["t".to_owned()].into(), true));
+    let view = cluster.view("v", &["t".to_owned()].into());
     cluster.configure("t", "segment.ms", ConfigOperation::Set("1000".to_owned())).unwrap();
     assert_eq!(check_inputs(&cluster.image, &bound, &new), Ok(()));
+    assert_eq!(check_view_inputs(&cluster.image, &bound, &view), Ok(()));
     cluster.configure("t", TABLE, ConfigOperation::Delete).unwrap();
     assert_eq!(check_inputs(&cluster.image, &bound, &new), Err(ViewRejection::Changed));
+    assert_eq!(check_view_inputs(&cluster.image, &bound, &view), Err(ViewRejection::Changed));
+}
+
+#[test]
+fn declaration_of_a_table_that_a_view_reads_can_only_be_extended() {
+    for kind in [Kind::Pipeline, Kind::View, Kind::Materialized] {
+        let mut cluster = Cluster::new();
+        cluster.create("t", Kind::Table, &BTreeSet::new()).unwrap();
+        cluster.create("r", kind, &["t".to_owned()].into()).unwrap();
+        let replaced = check_declaration(&cluster.image, "t", &|_| false);
+        assert_eq!(replaced.is_ok(), kind == Kind::Pipeline, "{kind:?}");
+        assert_eq!(check_declaration(&cluster.image, "t", &|old| old == declaration("t")), Ok(()));
+    }
 }
 
 #[test]
