@@ -69,7 +69,7 @@ pub struct Freshness {
     state: Mutex<State>,
     /// Wakes the service for [`State::starting`].
     started: Notify,
-    /// Each running wait has one, and so has each request for the end of a transaction.
+    /// Each running wait has one, and so has each request that is held until the end of a transaction.
     permits: Pool,
 }
 
@@ -184,14 +184,24 @@ impl Access {
         Ok(try_join_all(waits).await?.concat())
     }
 
-    /// Waits until the transactions that are now open in a topic and in the topics before it have ended, and
+    /// Waits until the transactions that are now open in these topics and in those before them have ended, and
     /// the statements in between have processed all their records. There is no time limit. Returns the
-    /// warnings for the caller, who needs only the permission to read the topic. Cancel-safe.
+    /// warnings for the caller, who needs only the permission to read these topics. Cancel-safe.
     ///
-    /// Errors: the topic is a materialized view that cannot catch up, or that has failing rows unless
+    /// Errors: a topic is a materialized view that cannot catch up, or that has failing rows unless
     /// `skips_errors`; it depends on one of the topics `uncommitted`; the caller cannot read it; or the
     /// cluster version is below 7.
     pub async fn flush(
+        &self,
+        topics: &[&str],
+        skips_errors: bool,
+        uncommitted: &[TopicId],
+    ) -> Result<Vec<String>, SqlError> {
+        let waits = topics.iter().map(|topic| self.flush_topic(topic, skips_errors, uncommitted));
+        Ok(try_join_all(waits).await?.concat())
+    }
+
+    async fn flush_topic(
         &self,
         topic: &str,
         skips_errors: bool,

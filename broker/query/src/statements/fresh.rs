@@ -6,9 +6,9 @@ use std::time::Duration;
 use vltava_access::freshness::Tolerance;
 use vltava_findings::text::excerpt;
 use vltava_protocol::ids::TopicId;
-use vltava_sql::ast::{Assignment, SessionStatement, Statement, TableName};
+use vltava_sql::ast::{Assignment, Name, SessionStatement, Statement, TableName};
 use vltava_sql::response::Line;
-use vltava_sql::{Plan, Span, SqlError, SqlState};
+use vltava_sql::{Plan, Span, SqlError, SqlState, without_schema};
 
 use super::Runner;
 use crate::session::Stop;
@@ -16,6 +16,8 @@ use crate::session::Stop;
 const MAX_STALENESS: &str = "vltava.max_staleness";
 const ON_ERROR: &str = "vltava.on_error";
 const DIALECT: &str = "vltava.dialect";
+/// The most topics for which a `FLUSH` waits at the same time. It leaves permits for its user's other reads.
+const FLUSHED_AT_ONCE_MAX: usize = 16;
 
 impl<'a> Runner<'a> {
     /// Waits until the topics of a plan are fresh enough. The caller must not have a query permit yet.
@@ -43,35 +45,38 @@ impl<'a> Runner<'a> {
         // Each name is bound like a query, so a repeated one must not be bound again.
         let mut bound = BTreeSet::new();
         for name in names {
-            if bound.insert(self.table_name(name)?.text) {
-                topics.extend(self.topics_behind(name)?);
+            let name = without_schema(name, &self.topics)?;
+            if bound.insert(name.text.clone()) {
+                topics.extend(self.topics_behind(&name)?);
             }
         }
-        let uncommitted = self.uncommitted();
-        topics.iter().try_for_each(|topic| self.flush_topic(topic, uncommitted))?;
+        let topics: Vec<_> = topics.iter().map(String::as_str).collect();
+        for part in topics.chunks(FLUSHED_AT_ONCE_MAX) {
+            self.flush_topics(part, self.uncommitted())?;
+        }
         self.confirm("flushed".to_owned())
     }
 
     /// Runs `REFRESH MATERIALIZED VIEW`. A view is always being refreshed, so this only waits for it.
     pub(super) fn refresh(&mut self, name: &TableName) -> Result<(), Stop> {
-        self.session.wait(self.session.sql().await_declarations())??;
-        let view = self.table_name(name)?.text;
-        if self.topics_behind(name)? != [view.as_str()]
-            || self.session.access().metadata().view_owning(&view) != Some(view.as_str())
+        let name = self.table_name(name)?;
+        let view = name.text.as_str();
+        if self.topics_behind(&name)? != [view]
+            || self.session.access().metadata().view_owning(view) != Some(view)
         {
-            let message = format!("{} is not a materialized view", excerpt(&view));
+            let message = format!("{} is not a materialized view", excerpt(view));
             let error = SqlError::new(name.span, message, "FLUSH waits for any table or view");
             return Err(error.with_state(SqlState::FeatureNotSupported).into());
         }
         // Uncommitted writes are no error, because the view gets them at the commit, as in PostgreSQL.
-        self.flush_topic(&view, &[])?;
+        self.flush_topics(&[view], &[])?;
         self.confirm(format!("materialized view {view} is up to date"))
     }
 
     /// Waits until a new materialized view has its rows. If that fails, the view is dropped, so the advice
     /// for its readers would lead nowhere.
     pub(super) fn await_filled(&mut self, view: &str) -> Result<(), Stop> {
-        let Err(stop) = self.flush_topic(view, &[]) else { return Ok(()) };
+        let Err(stop) = self.flush_topics(&[view], &[]) else { return Ok(()) };
         let Stop::Failed(error) = stop else { return Err(stop) };
         let help = match error.state {
             SqlState::ObjectNotInPrerequisiteState => "remove the cause, and try again",
@@ -83,9 +88,9 @@ impl<'a> Runner<'a> {
         Err(SqlError { help: help.to_owned(), ..error }.into())
     }
 
-    /// Waits for one topic, as `FLUSH` does. It ends with the client's connection.
-    fn flush_topic(&mut self, topic: &str, uncommitted: &[TopicId]) -> Result<(), Stop> {
-        let wait = self.session.access().flush(topic, self.tolerance.skips_errors, uncommitted);
+    /// Waits for topics, as `FLUSH` does. It ends with the client's connection.
+    fn flush_topics(&mut self, topics: &[&str], uncommitted: &[TopicId]) -> Result<(), Stop> {
+        let wait = self.session.access().flush(topics, self.tolerance.skips_errors, uncommitted);
         let warnings = self.session.wait(wait)??;
         warnings.into_iter().try_for_each(|it| self.session.send_owned(Line::Warning(it)))
     }
@@ -96,9 +101,9 @@ impl<'a> Runner<'a> {
     }
 
     /// The topics that a query of a table or a view would read. Fails unless the caller may read them.
-    fn topics_behind(&mut self, name: &TableName) -> Result<Vec<String>, Stop> {
+    fn topics_behind(&mut self, name: &Name) -> Result<Vec<String>, Stop> {
         let at_name = |error: SqlError| SqlError { span: name.span, ..error };
-        let quoted = self.table_name(name)?.text.replace('"', "\"\"");
+        let quoted = name.text.replace('"', "\"\"");
         let parsed = vltava_sql::parse(&format!("SELECT 1 FROM \"{quoted}\"")).map_err(at_name)?;
         let [Statement::Select { query, .. }] = &parsed[..] else {
             unreachable!("the quotes of the name are doubled")
