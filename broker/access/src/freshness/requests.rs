@@ -188,6 +188,9 @@ pub(super) async fn find_stable(
 
 /// Waits until the last stable offsets have reached `ends`, which were committed by `committed_at`, or their
 /// topics are deleted. Cancel-safe.
+///
+/// Only a request that a leader may hold needs a permit. Without one, this polls: otherwise the user's stuck
+/// waits would block the reads of all tables to which that user has written.
 pub(super) async fn await_stable(
     node: &Arc<Node>,
     permits: &Pool,
@@ -196,9 +199,13 @@ pub(super) async fn await_stable(
 ) {
     let mut attempts = attempts(node);
     loop {
-        let permit = permits.acquire(1).await;
+        let permit = permits.try_reserve(1).ok();
+        let awaited = |(partition, end): &End| {
+            (*partition, if permit.is_some() { *end } else { Offset::ZERO })
+        };
+        let awaited: Vec<_> = ends.iter().map(awaited).collect();
         let may_be_lost = committed_at.elapsed() > DEPOSED_MAX;
-        let found = find_stable(node, &ends).await;
+        let found = find_stable(node, &awaited).await;
         drop(permit);
         ends.retain(|(partition, end)| {
             let has_passed = found.get(partition).is_some_and(|it| {

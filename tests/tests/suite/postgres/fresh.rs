@@ -15,7 +15,7 @@ use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Release, Shared, Suite, Tested,
-    eventually, now_ms, process, requests,
+    eventually, now_ms, process, requests, until,
 };
 
 use super::sessions::{TIMEOUT, code, connect, connect_with_notices, hold_row, options, run};
@@ -323,39 +323,35 @@ fn user_has_few_waits_and_they_end_with_their_clients() -> Tested {
     let input = requests::create_topic(&mut kafka, "calls", 1, &[])?;
     requests::produce(&mut kafka, &input, RawBatch::of_value(r#"{"n":1}"#, now_ms()).encode())?;
     // The worker does not exist, so no wait for one of the outputs gets an outcome.
-    owner.execute(&format!(
+    let http = Sql::at(broker.admin()).logged_in(&owner.user, PASSWORD);
+    http.run(&format!(
         "CREATE PIPELINE stuck AS INSERT INTO out0
            SELECT WORKER.absent(n) AS result, 'out' || n AS _topic FROM \"{input}\""
     ))?;
-    let user = owner.user.clone();
-    let flush = Sql::at(broker.admin()).logged_in(&user, PASSWORD).begin("FLUSH out0")?;
-    let mut readers =
-        [owner, Owner::connect(&broker, user.clone())?, Owner::connect(&broker, user)?];
-    assert_eq!(count_queued(&mut readers, &outputs[..1])?, 0);
-    eventually("one wait exceeds the limit", || Ok(count_queued(&mut readers, &outputs)? == 1))?;
-    drop(flush);
-    eventually("it takes the place of the FLUSH", || {
-        Ok(count_queued(&mut readers, &outputs[1..])? == 0)
-    })
+    // A `FLUSH` waits for 16 topics at once, and without a time limit, so a slow machine loses no wait.
+    let parts: Vec<_> = outputs.chunks(16).collect();
+    let flushes = parts.iter().map(|it| http.begin(&format!("FLUSH {}", it.join(", "))));
+    let mut flushes = flushes.collect::<Tested<Vec<_>>>()?;
+    let queued = until("one wait exceeds the limit", || {
+        let mut queued: Vec<&String> = Vec::new();
+        for topic in &outputs {
+            queued.extend(is_queued(&mut owner, topic)?.then_some(topic));
+        }
+        Ok(queued.pop().filter(|_| queued.is_empty()))
+    })?;
+
+    owner.execute("CREATE TABLE own (id int PRIMARY KEY); INSERT INTO own VALUES (1)")?;
+    assert_eq!(owner.rows("SELECT id FROM own")?, ["1"], "its own write needs no permit");
+
+    drop(flushes.remove(usize::from(parts[0].contains(queued))));
+    eventually("it takes the place of a FLUSH", || Ok(!is_queued(&mut owner, queued)?))
 }
 
-/// Reads topics at the same time, and counts those whose waits have no permit. One query could not name all.
-fn count_queued(readers: &mut [Owner], topics: &[String]) -> Tested<usize> {
-    let parts = topics.chunks(topics.len().div_ceil(readers.len()));
-    std::thread::scope(|scope| {
-        let mut reads = Vec::new();
-        for (reader, part) in readers.iter_mut().zip(parts) {
-            let selects: Vec<_> =
-                part.iter().map(|it| format!("SELECT 1 AS n FROM {it}")).collect();
-            reads.push(scope.spawn(move || reader.read(&selects.join(" UNION ALL "))));
-        }
-        let mut warnings = String::new();
-        for read in reads {
-            warnings += &read.join().map_err(|_| "a reader has panicked")??.1;
-        }
-        assert_eq!(warnings.matches("is not up to date").count(), topics.len(), "{warnings}");
-        Ok(warnings.matches("too many other reads are waiting").count())
-    })
+/// Whether the wait for a topic that is behind has no permit.
+fn is_queued(reader: &mut Owner, topic: &str) -> Tested<bool> {
+    let (_, warning) = reader.read(&format!("SELECT 1 AS n FROM {topic}"))?;
+    assert!(warning.contains("is not up to date"), "{topic}: {warning}");
+    Ok(warning.contains("too many other reads are waiting"))
 }
 
 /// The number of rows of [`overtake_scan`], and the key whose record it replaces.
