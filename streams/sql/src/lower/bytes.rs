@@ -21,8 +21,7 @@ use vltava_streams::{Buffer, RawRecord};
 use super::spelling::Spelling;
 use crate::plan::hash;
 use crate::plan::tree::{Column, Key, KeyForm, Slot};
-pub(super) use crate::value::topic_key::{NULL_TEXT, binary, value_of};
-use crate::value::topic_key::{binary_json, plain_key};
+use crate::value::topic_key::{NULL_TEXT, binary_json, plain_key};
 use crate::value::{self, Arena, Failure, RowWriter, Value, read_value, with_arena, write_value};
 
 /// The most bytes of a key with state. Each task keeps several buffers for its largest key.

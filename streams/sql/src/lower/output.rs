@@ -10,8 +10,7 @@ use vltava_schemas::{Branches, SchemaType, Type};
 use vltava_streams::{Apart, Buffer, Combiner, Emitter, Event, Partial, RawRecord, Timestamp, raw};
 
 use super::bytes::{
-    NULL_GROUP, NULL_TEXT, binary, gather, read_pair, read_result, topic_key, write_pair,
-    write_result,
+    NULL_GROUP, gather, read_pair, read_result, topic_key, write_pair, write_result,
 };
 use super::keyed::NULL_KEY;
 use super::keys::encode_key;
@@ -23,6 +22,7 @@ use super::top::write_order;
 use super::{Branch, Lowering, Records, Row, Write, checked, millis_of, prune};
 use crate::plan::options::show;
 use crate::plan::tree::{Key, KeyForm, Member, Output, Slot, Slots, SortKey, Tree};
+use crate::value::topic_key::{NULL_TEXT, binary};
 use crate::value::{self, Arena, Cutoff, Failure, RowWriter, Value, read_key, with_arena};
 
 /// The header of each row of a query with `ORDER BY`. The rows are in order if these bytes ascend.

@@ -6,11 +6,12 @@ use vltava_schemas::{Flow, MessageId, Schema, Type};
 use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 
 use super::aggregate::Groups;
-use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
+use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key};
 use super::originals::has_nanos;
 use crate::declaration::Decoding;
 use crate::expr::{Program, SEARCHED_MAX};
 use crate::plan::tree::{Column, KeyTarget, Member, Op, Slot, Slots, Tree};
+use crate::value::topic_key::value_of;
 use crate::value::{Arena, Failure, Fields, RowWriter, Value};
 
 /// The work of one row of an `UNNEST` or a join, in the unit of [`Arena::charge`].

@@ -18,12 +18,13 @@ use std::sync::Arc;
 use vltava_streams::weighted::{ROW_BYTES_MAX, Route, Rows, Weighted, WeightedOperator};
 use vltava_streams::{Emitter, Timestamp};
 
-use super::bytes::{NULL_GROUP, NULL_TEXT, RowFormat, damaged, topic_key};
+use super::bytes::{NULL_GROUP, RowFormat, damaged, topic_key};
 use super::reader::{Layout, Reader};
 use super::{Branch, Lowering, Row, WEIGHTED_SHUFFLE, Write, prune};
 use crate::expr::Program;
 use crate::plan::tree::weighted::Weighted as Operator;
 use crate::plan::tree::{Key, KeyForm, Node, Op, Slot, Slots, Source, Store};
+use crate::value::topic_key::NULL_TEXT;
 use crate::value::{Arena, Failure, Fields, Value, read_value, with_arena, write_value};
 use partial::Partials;
 

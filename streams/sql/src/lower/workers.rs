@@ -15,13 +15,14 @@ use std::sync::Arc;
 use vltava_streams::contract::Output;
 use vltava_streams::{Buffer, Emitter, RawRecord, lazy_json, nullable, raw, utf8, worker};
 
-use super::bytes::{RowFormat, gather, pair, read_pair, topic_key, value_of};
+use super::bytes::{RowFormat, gather, pair, read_pair, topic_key};
 use super::keyed::{Encode, NullKeys};
 use super::reader::{Layout, Parts};
 use super::{Branch, Lowering, Records, Row, checked};
 use crate::error::Span;
 use crate::plan::tree::special::{Function, KeyedWorker};
 use crate::plan::tree::{Node, Slots, Source, Store};
+use crate::value::topic_key::value_of;
 use crate::value::{Arena, Failure, RowWriter, read_value};
 
 const NULL_KEY: &str = "its key for the worker is NULL: write coalesce(…, 'unknown') there";

@@ -16,7 +16,7 @@ pub(crate) const NULL_TEXT: &[u8] = b"[null]";
 const BINARY: (&str, &str) = ("{\"base64\":\"", "\"}");
 
 /// Two values of one kind have the same key only if they are equal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyKind {
     Null,
     /// A number, a boolean, a time, an array or an object.
