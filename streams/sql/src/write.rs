@@ -230,8 +230,9 @@ impl<'a> Execution<'a> {
         let span = row[0].span;
         let mut fields = Vec::new();
         for (column, expr) in columns.iter().zip(row) {
-            let cast = self.assignment(column, expr)?;
+            // An invalid expression has no type, so its own error comes first.
             let value = self.evaluate(expr)?;
+            let cast = self.assignment(column, expr)?;
             let value = self.assign(cast, expr, value).and_then(|it| column.fit_length(it));
             let value = value.map_err(|it| it.within(&column.name));
             fields.push((column.name.as_str(), value.map_err(failed_at(expr.span))?));

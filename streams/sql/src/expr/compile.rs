@@ -432,6 +432,7 @@ impl Compiler<'_> {
             Some(Operation::IntegerHex) => {
                 Code::empty(expr).function(&functions::text::INTEGER_HEX, args)?
             }
+            Some(Operation::FloatExp) => Code::empty(expr).function(&number::FLOAT_EXP, args)?,
             Some(Operation::Cast(to)) => {
                 let is_try = matches!(expr.kind, ExprKind::Cast { is_try: true, .. });
                 Code::empty(expr).cast(to, is_try, args.swap_remove(0))?

@@ -27,6 +27,8 @@ pub(crate) enum Operation {
     Quotient,
     /// `to_hex` of an integer with 32 bits.
     IntegerHex,
+    /// `exp` of a float, which fails instead of giving zero.
+    FloatExp,
     /// `||` with an array. It has whether each operand is one.
     Concat([bool; 2]),
 }

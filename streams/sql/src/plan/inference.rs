@@ -273,6 +273,10 @@ impl<'c> Inference<'c> {
                     _ => return Some(all[0].shape.clone()),
                 }
             }
+            ("abs", [number]) => {
+                let number = self.operand(number);
+                return Some(if number.is_literal { Shape::Scalar(Double) } else { number.shape });
+            }
             ("round" | "trunc" | "log", [_, _]) => Numeric,
             ("round" | "trunc" | "floor" | "ceil" | "ceiling" | "sign", [number]) => {
                 let number = self.operand(number);

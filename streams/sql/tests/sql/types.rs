@@ -117,6 +117,27 @@ fn writes_normalize_their_keys_and_convert_their_values() {
 }
 
 #[test]
+fn insert_accepts_the_parameters_that_postgresql_accepts() {
+    let mut cluster = cluster();
+    cluster.declare("CREATE TABLE w (id uuid, ids uuid[], n int) WITH (uuids = 'checked')");
+    // The port passes a parameter of the type `uuid` as a text.
+    let id = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11";
+    for (column, value, text, state) in [
+        ("id", "coalesce(nullif($1, $1), CASE WHEN true THEN $1 END)", id, None),
+        ("ids", "ARRAY[$1]", id, None),
+        ("ids", "ARRAY['a']", id, Some("42804")),
+        ("n", "abs($1)", "-5", None),
+        ("n", "upper($1)", "5", Some("42804")),
+        ("n", "$1::nothing", "5", Some("42704")),
+    ] {
+        let insert = statement(&format!("INSERT INTO w (_key, {column}) VALUES ('k', {value})"));
+        let arguments = [Argument { ty: ColumnType::Text, text: Some(text.to_owned()) }];
+        let records = Write::new(&insert, &cluster).unwrap().records(&arguments, START, 0);
+        assert_eq!(records.err().map(|it| it.state.code()), state, "{value}");
+    }
+}
+
+#[test]
 fn first_column_of_uuids_extends_a_table() {
     let table = |rest: &str| Declaration::parse(&format!("CREATE TABLE t (a {rest}")).unwrap();
     assert!(table("int, b uuid) WITH (uuids = 'checked')").extends(&table("int)")));

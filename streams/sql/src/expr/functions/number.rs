@@ -9,6 +9,14 @@ use crate::value::{Decimal, Failure, Rounding, Value, Wide};
 pub(in crate::expr) const QUOTIENT: Function =
     Function::new("div", &[Number, Number], |args| divide(args, Decimal::divided_whole));
 
+pub(in crate::expr) const FLOAT_EXP: Function = Function::new("exp", &[Number], |args| {
+    let power = args.number(0).to_f64().exp();
+    if power > 0.0 && power.is_finite() {
+        return defined(Decimal::from_f64(power));
+    }
+    Err(Failure::new("the number is out of range for double precision"))
+});
+
 pub(super) const FUNCTIONS: &[Function] = &[
     Function::new("abs", &[Number], |args| Ok(Value::Number(args.number(0).abs()))),
     Function::new("sign", &[Number], |args| Ok(Value::integer(args.number(0).signum()))),

@@ -8,7 +8,8 @@ use super::{Args, Function};
 use crate::expr::Outcome;
 use crate::value::{Arena, Failure, Value, Writer, json};
 
-pub(in crate::expr) const INTEGER_HEX: Function = Function::new("", &[Integer], |args| {
+/// A negative `integer` has 8 digits, and not the 16 of a `bigint`.
+pub(in crate::expr) const INTEGER_HEX: Function = Function::new("to_hex", &[Integer], |args| {
     written(args.arena, &|out| write!(out, "{:x}", args.integer(0) & i64::from(u32::MAX)))
 });
 

@@ -52,6 +52,10 @@ impl Inference<'_> {
                 let is_narrow = matches!(all[0].ty(), Some(ColumnType::SmallInt | Integer));
                 operation = is_narrow.then_some(Operation::IntegerHex);
             }
+            ExprKind::Call(call) if call.name.text == "exp" => {
+                let is_float = !all[0].is_open() && all[0].ty() != Some(Numeric);
+                operation = is_float.then_some(Operation::FloatExp);
+            }
             // Its first argument may have been cast for the comparison.
             ExprKind::Call(call) if call.name.text == "nullif" => {
                 result = all[0].target.and(all[0].ty());
@@ -80,17 +84,17 @@ impl Inference<'_> {
         (ty, to): (ColumnType, Cast),
     ) -> Result<Cast, SqlError> {
         let Some(from) = self.operand(expr).shape.scalar() else { return Ok(to) };
-        // A client's array of a type that it does not know arrives as one of texts.
-        let is_untyped = from == Text.array() && matches!(expr.kind, ExprKind::Parameter(_));
-        if is_assignable(from, ty) || is_untyped && matches!(ty, Array(_)) {
+        // A client's UUID arrives as a text, also within `ARRAY[$1]` or `coalesce($1, $2)`.
+        let may_be_uuid = [(Text, Uuid), (Text.array(), Uuid.array())].contains(&(from, ty));
+        if is_assignable(from, ty) || may_be_uuid && has_parameter(expr) {
             return Ok(to.after(from.cast()));
         }
         let message =
             format!("{column} has the type {}, and this has the type {}", ty.name(), from.name());
-        let help = match ty {
-            Jsonb if from != Text => "convert it with the function to_jsonb".to_owned(),
-            _ if has_cast(from, ty) || from == Jsonb => format!("cast it to {}", ty.name()),
-            _ => format!("write a value of the type {}", ty.name()),
+        let help = if has_cast(from, ty) || from == Jsonb {
+            format!("cast it to {}", ty.name())
+        } else {
+            instead_of_cast(from, ty).to_owned()
         };
         Err(SqlError::new(expr.span, message, help).with_state(SqlState::DatatypeMismatch))
     }
@@ -175,8 +179,12 @@ impl Inference<'_> {
                 Some(Array(_)) => all[1].require(Param::Integer, "an index")?,
                 Some(ty) => {
                     let message = format!("a value of the type {} has no elements", ty.name());
-                    return Err(SqlError::new(span, message, "cast it to jsonb, or to an array")
-                        .with_state(SqlState::DatatypeMismatch));
+                    return Err(SqlError::new(
+                        span,
+                        message,
+                        "cast a text to jsonb, or to an array",
+                    )
+                    .with_state(SqlState::DatatypeMismatch));
                 }
                 None => {}
             },
@@ -185,10 +193,8 @@ impl Inference<'_> {
                     && !has_cast(from, to)
                 {
                     let message = format!("cannot cast {} to {}", from.name(), to.name());
-                    let help = "use a function such as to_timestamp or extract, or cast it to text";
-                    return Err(
-                        SqlError::new(span, message, help).with_state(SqlState::CannotCoerce)
-                    );
+                    return Err(SqlError::new(span, message, instead_of_cast(from, to))
+                        .with_state(SqlState::CannotCoerce));
                 }
             }
             ExprKind::Call(call) => self.arguments(call, &mut all)?,
@@ -467,10 +473,23 @@ fn convert_array(
 fn has_cast(from: ColumnType, to: ColumnType) -> bool {
     match (from, to) {
         (Array(from), Array(to)) => has_cast(*from, *to),
-        (Text, _) | (_, Text | Jsonb) => true,
-        (number, Boolean) | (Boolean, number) if number.is_integer() => true,
-        _ => from.common(to).is_some(),
+        (Text, _) | (Integer, Boolean) | (Boolean, Integer) => true,
+        _ => is_assignable(from, to),
     }
+}
+
+/// The hint for two types without a cast.
+fn instead_of_cast(from: ColumnType, to: ColumnType) -> &'static str {
+    match (from, to) {
+        (_, Jsonb) => "convert it with the function to_jsonb",
+        (Boolean, number) if number.is_number() => "cast it to integer first",
+        (number, Boolean) if number.is_number() => "compare it with 0",
+        _ => "use a function such as to_timestamp or extract, or cast it to text first",
+    }
+}
+
+fn has_parameter(expr: &Expr) -> bool {
+    matches!(expr.kind, ExprKind::Parameter(_)) || children(expr).into_iter().any(has_parameter)
 }
 
 /// Whether PostgreSQL converts a value for a column without an explicit cast.
