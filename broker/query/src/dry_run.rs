@@ -132,12 +132,12 @@ impl Topics {
 
     /// Whether a query gets the records of this name from a dry run or the catalog, and not from a topic.
     pub(super) fn is_computed(&self, topic: &str) -> bool {
-        vltava_sql::is_catalog_topic(topic) || self.results.contains_key(topic)
+        vltava_sql::is_computed_topic(topic) || self.results.contains_key(topic)
     }
 
     /// The records that a dry run has made for a topic; `None` if it has not written that topic.
     pub(super) fn records(&self, topic: &str) -> Result<Option<Bytes>, Stop> {
-        if vltava_sql::is_catalog_topic(topic) {
+        if vltava_sql::is_computed_topic(topic) {
             return Ok(Some(Bytes::new()));
         }
         let Some(results) = self.results.get(topic) else { return Ok(None) };

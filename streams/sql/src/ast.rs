@@ -364,8 +364,15 @@ pub enum RelationKind {
     Function {
         name: Name,
         args: Vec<Argument>,
+        has_ordinality: bool,
     },
     Pattern(Box<MatchRecognize>),
+}
+
+impl RelationKind {
+    /// The function that `VALUES` becomes, with an array for each column. No call can have this name, because
+    /// those are in lower case.
+    pub const VALUES: &str = "VALUES";
 }
 
 /// An argument of a function in `FROM`: `value` or `name => value`.
@@ -521,6 +528,8 @@ pub struct Subquery {
 pub enum SubqueryKind {
     Scalar,
     Exists,
+    /// `ARRAY(query)`
+    Array,
     /// `value operator ANY (query)`. `IN` is `= ANY`, and `a < ALL (…)` is `NOT (a >= ANY (…))`. There are
     /// several values only in `(a, b) IN (query)`.
     Any {

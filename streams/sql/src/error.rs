@@ -106,7 +106,7 @@ pub enum SqlState {
 impl SqlState {
     /// The SQLSTATE of a failing row. Its reason comes from the header of a record, which has no code.
     pub fn of_failure(reason: &str) -> Self {
-        const CAUSES: [(&str, SqlState); 10] = [
+        const CAUSES: [(&str, SqlState); 12] = [
             ("division by zero", SqlState::DivisionByZero),
             ("the number is out of range", SqlState::NumericValueOutOfRange),
             ("a number has more than", SqlState::NumericValueOutOfRange),
@@ -115,6 +115,8 @@ impl SqlState {
             ("the text is not a valid interval", SqlState::InvalidDatetimeFormat),
             ("the text is not a valid", SqlState::InvalidTextRepresentation),
             ("the text is too long for", SqlState::StringDataRightTruncation),
+            ("the step of a series", SqlState::InvalidParameterValue),
+            ("a series has more than", SqlState::ProgramLimitExceeded),
             ("a subquery that is used as a value", SqlState::CardinalityViolation),
             ("the record takes too much work", SqlState::ProgramLimitExceeded),
         ];

@@ -27,7 +27,7 @@ use crate::error::SqlError;
 use crate::value::{Arena, Decimal, Failure, Fields, OwnedValue, Value, with_arena};
 
 use aggregate::AGGREGATES;
-pub(crate) use aggregate::{Accumulator, Aggregate, Totals};
+pub(crate) use aggregate::{Accumulator, Aggregate, SORT_KEYS_MAX, Totals};
 pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted, symbol};
 pub(crate) use cast::{Cast, Type as CastType, to_bool};
 pub(crate) use compile::{Binding, Scope, compile, constant, misplaced_now, no_parameter};

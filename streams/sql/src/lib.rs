@@ -68,6 +68,7 @@ pub use pg_catalog::is_catalog_topic;
 pub use pg_catalog::names::{existing_name, without_schema};
 pub use plan::Input;
 pub use plan::index::LookupKeys;
+pub use plan::one_row::is_computed_topic;
 pub use plan::prepared::Signature;
 pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
 pub use value::array::{quoted_element, text_elements};

@@ -7,6 +7,7 @@
 //! another statement with the same groups finds their state.
 
 mod advice;
+mod array_query;
 mod case;
 mod conditions;
 mod correlation;
@@ -22,6 +23,7 @@ mod join;
 mod join_order;
 mod keys;
 pub(crate) mod materialized;
+pub(crate) mod one_row;
 pub(crate) mod options;
 mod originals;
 mod outer;
@@ -31,6 +33,7 @@ mod pattern;
 mod pg_catalog;
 pub(crate) mod prepared;
 mod result;
+mod row_functions;
 mod schemas;
 mod scope;
 mod secrets;
@@ -68,6 +71,7 @@ use crate::error::{Span, SqlError, SqlState};
 use crate::expr::Program;
 use crate::rules::Rules;
 pub(crate) use from::quoted;
+pub(crate) use from_functions::takes_relations;
 use options::Options;
 pub(crate) use originals::has_open_type;
 use prepared::{Purpose, Signature};
@@ -249,6 +253,8 @@ struct Binder<'a> {
     used_keys: Vec<Slot>,
     /// The places of each `SELECT` after `EXISTS`. Its `*` needs no columns, and so no unique names.
     tested: Vec<Span>,
+    /// The places of each query after `ARRAY`. Its order is that of the elements.
+    collected: Vec<Span>,
     hidden_columns: usize,
     /// The number of nodes that subqueries have repeated.
     copies: usize,
@@ -347,6 +353,7 @@ impl<'a> Binder<'a> {
             is_argument: false,
             used_keys: Vec::new(),
             tested: Vec::new(),
+            collected: Vec::new(),
             hidden_columns: 0,
             copies: 0,
             work: 0,

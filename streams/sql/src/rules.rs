@@ -47,6 +47,8 @@ pub(crate) struct Rules {
     pub(crate) sorts_distinct_lists: bool,
     /// Plain views are expanded, and a statement may have more relations.
     pub(crate) has_views: bool,
+    /// The constructs that release 1.1 lacks are allowed, such as the functions that return rows.
+    pub(crate) allows_third_constructs: bool,
 
     // The plan: its operators, its stores, and the records that it writes.
     /// A value keeps its union branch, its message and its precision, or is rejected. Otherwise, see
@@ -105,6 +107,7 @@ impl Rules {
             combines_changes: true,
             derives_growth: true,
             keeps_spellings: true,
+            allows_third_constructs: true,
             ..Self::of(dialect, dialect.max(SECOND_DIALECT))
         }
     }
@@ -135,6 +138,7 @@ impl Rules {
             declares_results: language >= 3,
             sorts_distinct_lists: language >= 3,
             has_views: language >= 3,
+            allows_third_constructs: language >= 3,
 
             preserves_types: plan >= 2,
             distinguishes_quoted_fields: plan >= 2,

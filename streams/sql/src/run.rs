@@ -31,6 +31,7 @@ use vltava_streams::{Meter, OperatorKind};
 use crate::catalog::Catalog;
 use crate::compile::{Fallback, Plan, QUERY_RESULT};
 use crate::pg_catalog::Relation;
+use crate::plan::one_row::{ONE_ROW, is_computed_topic};
 
 mod calls;
 mod describe;
@@ -173,8 +174,8 @@ impl Run {
         for input in &plan.reads {
             let topic = input.topic.clone();
             let is_table = input.is_table;
-            let info = Relation::of_topic(&topic)
-                .map(|_| Relation::TOPIC)
+            let info = is_computed_topic(&topic)
+                .then_some(Relation::TOPIC)
                 .or_else(|| catalog.topic(&topic));
             let info = info.ok_or_else(|| RunError::Deleted(topic.clone()))?;
             sources.push(Source { topic, partitions: info.partitions, is_table });
@@ -228,6 +229,9 @@ impl Run {
             spill: None,
         };
         for (source, input) in plan.reads.iter().enumerate() {
+            if input.topic == ONE_ROW {
+                run.push_rows(source, std::iter::once("{}".to_owned()))?;
+            }
             if let Some(relation) = Relation::of_topic(&input.topic) {
                 run.push_rows(source, relation.rows(catalog, &plan.table_columns))?;
             }

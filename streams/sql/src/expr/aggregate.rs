@@ -27,6 +27,7 @@ use super::list::List;
 use super::{Outcome, operators};
 use crate::value::encoding::{read_integer, read_value, write_integer, write_value};
 use crate::value::{Arena, DIGITS_MAX, Decimal, Failure, Value, Wide};
+pub(crate) use input::SORT_KEYS_MAX;
 use percentile::{Method, Percentile};
 pub(crate) use totals::Totals;
 

@@ -71,6 +71,7 @@ impl Printer<'_> {
             ExprKind::Query(_) => "(SELECT …)".into(),
             ExprKind::Subquery(query) => match &query.kind {
                 SubqueryKind::Scalar => format!("({})", query.text),
+                SubqueryKind::Array => format!("ARRAY({})", query.text),
                 SubqueryKind::Exists => format!("EXISTS ({})", query.text),
                 SubqueryKind::Any { values, operator } => {
                     format!("(({}) {} ANY ({}))", self.list(values), symbol(*operator), query.text)
@@ -218,7 +219,7 @@ pub(crate) fn children(expr: &Expr) -> Vec<&Expr> {
         // The expressions of the query have their own scope.
         ExprKind::Subquery(query) => match &query.kind {
             SubqueryKind::Any { values, .. } => values.iter().collect(),
-            SubqueryKind::Scalar | SubqueryKind::Exists => Vec::new(),
+            SubqueryKind::Scalar | SubqueryKind::Exists | SubqueryKind::Array => Vec::new(),
         },
         ExprKind::Field(value, _)
         | ExprKind::Not(value)
@@ -257,6 +258,7 @@ pub(crate) fn column_name(expr: &Expr) -> Option<&str> {
         ExprKind::Cast { value, .. } | ExprKind::Index(value, _) => column_name(value),
         ExprKind::Subquery(it) => match (&it.kind, &it.query.selects[0].items[..]) {
             (SubqueryKind::Exists, _) => Some("exists"),
+            (SubqueryKind::Array, _) => Some("array"),
             (SubqueryKind::Scalar, [SelectItem::Expr { expr, alias }]) => {
                 alias.as_ref().map(|alias| &*alias.text).or_else(|| column_name(expr))
             }

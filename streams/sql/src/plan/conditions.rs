@@ -155,7 +155,7 @@ impl Binder<'_> {
         Condition { mut program, text, span, expiry }: Condition,
     ) -> Result<Rows, SqlError> {
         if let Some(includes_equal) = expiry {
-            rows.check_has_from()?;
+            rows = self.with_input(rows)?;
             self.relations += 1;
             self.check_size(span, 0)?;
             rows = self.weighted(rows);

@@ -245,6 +245,9 @@ impl Names<'_, '_> {
     pub(super) fn flows(&mut self, expr: &Expr, skip: &dyn Fn(&[Name]) -> usize) -> Flows {
         use BinaryOperator::{Concat, JsonGet, JsonPath, Subtract};
         let field = |name: &Name| Step::Field(name.text.clone());
+        if let Some(slot) = self.equal_row_result(expr) {
+            return self.binder.flows(slot);
+        }
         let mut of = |expr: &Expr| self.flows(expr, skip);
         match &expr.kind {
             ExprKind::Null | ExprKind::Bool(_) | ExprKind::Text(_) => Flows::default(),

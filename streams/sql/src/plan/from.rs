@@ -6,6 +6,7 @@ use vltava_schemas::{Step, Type};
 
 use super::from_functions::FUNCTIONS;
 use super::options::{boolean, dotted, length};
+use super::row_functions::RowCall;
 use super::scope::Names;
 use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window};
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
@@ -69,6 +70,9 @@ impl<'a> Binder<'a> {
     pub(super) fn relation(&mut self, relation: &'a ast::Relation) -> Result<Joined, SqlError> {
         self.relations += 1;
         self.check_size(relation.span, 0)?;
+        if let Some(call) = RowCall::of(relation) {
+            return self.rows_of_call(call);
+        }
         let mut joined = match &relation.kind {
             RelationKind::Named(name) => self.named(name)?,
             RelationKind::Query(query) | RelationKind::Lateral(query) => self.subquery(query)?,
@@ -76,7 +80,7 @@ impl<'a> Binder<'a> {
                 let all = self.sources(first, joins)?;
                 self.joined(all, None)?
             }
-            RelationKind::Function { name, args } => {
+            RelationKind::Function { name, args, .. } => {
                 let args = args.iter().map(|Argument { name, value }| (name.as_ref(), value));
                 self.with_streams(|binder| binder.function(name, args.collect()))?
             }
@@ -122,9 +126,7 @@ impl<'a> Binder<'a> {
 
     pub(super) fn subquery(&mut self, query: &'a ast::Query) -> Result<Joined, SqlError> {
         let mut selected = self.query(query, false)?;
-        if matches!(*selected.rows.node.source, Source::Nothing) {
-            return Err(needs_from(selected.rows.node.span));
-        }
+        selected.rows = self.with_input(selected.rows)?;
         if query.selects.iter().any(|select| self.is_table_in_pipeline(select)) {
             selected.rows = self.weighted(selected.rows);
         }
@@ -298,7 +300,7 @@ impl<'a> Binder<'a> {
                 .with_state(SqlState::FeatureNotSupported));
         };
         let args = Arguments { function, usage, all };
-        if !matches!(name.as_str(), "table" | "message" | "tumble" | "hop" | "unnest") {
+        if !matches!(name.as_str(), "table" | "message" | "tumble" | "hop") {
             self.require_streams(&name.to_uppercase(), span)?;
         }
         match name.as_str() {
@@ -323,11 +325,6 @@ impl<'a> Binder<'a> {
             "timed" => {
                 let [input, time] = args.positional(&[])?;
                 self.timed_argument(input, time)
-            }
-            "unnest" => {
-                let message = "UNNEST needs the rows that have the arrays";
-                Err(SqlError::new(span, message, format!("write {usage}"))
-                    .with_state(SqlState::FeatureNotSupported))
             }
             "seal" | "unseal" => self.sealed(&args, name == "seal"),
             "silence" => self.silence(&args),
@@ -408,24 +405,15 @@ impl<'a> Binder<'a> {
     ) -> Result<Joined, SqlError> {
         let span = join.relation.span;
         self.relations += 1;
-        let ([Argument { name: None, value }], Some(alias)) = (args, &join.relation.alias) else {
-            let help = "write UNNEST(o.items) AS item";
-            return Err(SqlError::new(span, "UNNEST needs one array and a name", help));
+        let ([Argument { value, .. }], Some(alias)) = (args, &join.relation.alias) else {
+            unreachable!("all other calls are bound as functions that return rows")
         };
         if left.rows.table.is_some() {
             self.check_dialect("UNNEST over a table", span)?;
             left.rows = self.weighted(left.rows);
         }
         let on = join.on.as_ref().filter(|on| on.kind != ExprKind::Bool(true));
-        let keeps_empty = match (join.kind, on) {
-            (ast::JoinKind::Cross | ast::JoinKind::Inner, _) => false,
-            (ast::JoinKind::Left, None) => true,
-            _ => {
-                let help = "write LEFT JOIN UNNEST(o.items) AS item ON true, and use WHERE";
-                return Err(SqlError::new(span, "UNNEST cannot be joined in this way", help)
-                    .with_state(SqlState::FeatureNotSupported));
-            }
-        };
+        let keeps_empty = keeps_empty(join).ok_or_else(|| cannot_join(span))?;
         let (array, text) = left.names(self).program(value)?;
         let element = self.column(&format!("unnest({text})"));
         self.columns[element].time_kind = left.names(self).item_time_kind(value);
@@ -531,6 +519,24 @@ pub(super) fn check_alias(all: &[Relation], new: &Relation, span: Span) -> Resul
         }
         _ => Ok(()),
     }
+}
+
+/// Whether a join keeps a row for which a function returns none. `None` if a step without state cannot compute
+/// the join.
+pub(super) fn keeps_empty(join: &ast::Join) -> Option<bool> {
+    let has_condition = join.on.iter().any(|on| on.kind != ExprKind::Bool(true));
+    match join.kind {
+        _ if !join.using.is_empty() => None,
+        ast::JoinKind::Cross | ast::JoinKind::Inner => Some(false),
+        ast::JoinKind::Left if !has_condition => Some(true),
+        _ => None,
+    }
+}
+
+pub(super) fn cannot_join(span: Span) -> SqlError {
+    let help = "write LEFT JOIN UNNEST(o.items) AS item ON true, and use WHERE";
+    SqlError::new(span, "the rows of this function cannot be joined in this way", help)
+        .with_state(SqlState::FeatureNotSupported)
 }
 
 pub(super) fn needs_from(span: Span) -> SqlError {

@@ -1,10 +1,10 @@
 //! The names of the functions of `FROM`, and how they are called.
 
 use crate::ast::{self, Name};
-use crate::error::{SqlError, SqlState};
+use crate::error::{SqlError, SqlState, closest};
 
 /// Each function, with its use.
-pub(super) const FUNCTIONS: [(&str, &str); 15] = [
+pub(super) const FUNCTIONS: [(&str, &str); 14] = [
     (
         "table",
         "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'] [, message => 'name'])",
@@ -21,7 +21,6 @@ pub(super) const FUNCTIONS: [(&str, &str); 15] = [
         "HOP(topic, time, slide, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
     ),
     ("session", "SESSION(topic, time, gap)"),
-    ("unnest", "FROM orders o, UNNEST(o.items) AS item"),
     ("seal", "SEAL(topic, 'secret', field, …)"),
     ("unseal", "UNSEAL(topic, 'secret', field, …)"),
     ("silence", "SILENCE(topic, key, INTERVAL '5 minutes')"),
@@ -34,6 +33,12 @@ pub(super) const FUNCTIONS: [(&str, &str); 15] = [
     ("worker", "WORKER(name, topic, key)"),
 ];
 
+/// Whether a function in `FROM` is one of these that read relations, or a misspelling of one. The arguments
+/// of all others are values.
+pub(crate) fn takes_relations(name: &str) -> bool {
+    closest(name, FUNCTIONS.map(|(name, _)| name)).is_some()
+}
+
 /// Rejects a call in an expression if its function exists only in `FROM`.
 pub(super) fn check_scalar(call: &ast::Call) -> Result<(), SqlError> {
     let Name { text, span } = &call.name;
@@ -41,10 +46,9 @@ pub(super) fn check_scalar(call: &ast::Call) -> Result<(), SqlError> {
     let is_window = |name| ["tumble", "hop", "session"].contains(&name);
     let (message, help) = match FUNCTIONS.iter().find(|it| it.0 == text) {
         Some((name, usage)) => {
-            let from = if usage.starts_with("FROM") { "" } else { "FROM " };
             let group = if is_window(name) { ", and GROUP BY window_start" } else { "" };
             let message = format!("{} is a function of FROM", name.to_uppercase());
-            (message, format!("write {from}{usage}{group}"))
+            (message, format!("write FROM {usage}{group}"))
         }
         None if is_window(function) && ["start", "end"].contains(&bound) => {
             let help = format!("write window_{bound}, with {} in FROM", function.to_uppercase());

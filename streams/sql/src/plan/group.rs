@@ -2,6 +2,7 @@
 
 use vltava_schemas::Type;
 
+use super::row_functions::Unnesting;
 use super::scope::Names;
 use super::tree::weighted::{TableGroup, Weighted};
 use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Source, Window};
@@ -17,6 +18,8 @@ pub(super) struct Group {
     aggregates: Vec<(String, AggregateCall)>,
     /// What computes the keys and the inputs of the aggregates.
     before: Vec<Op>,
+    /// The calls in its keys that return rows.
+    pub(super) unnesting: Option<Unnesting>,
     is_over_table: bool,
     /// The slots of `_key` and `_time` of a group.
     pub(super) key: Slot,
@@ -40,6 +43,7 @@ impl Names<'_, '_> {
         rows: &Rows,
         span: Span,
     ) -> Result<(), SqlError> {
+        let unnesting = self.bind_row_calls(by.to_vec())?;
         let mut keys = Vec::new();
         let mut before = Vec::new();
         let mut has_window = false;
@@ -67,8 +71,14 @@ impl Names<'_, '_> {
         let time = self.binder.typed_column(&format!("({text})._time"), Type::Timestamp);
         self.binder.make_key(key, &slots);
         let is_over_table = rows.table.is_some();
-        self.group = Some(Group { keys, aggregates: Vec::new(), before, is_over_table, key, time });
+        let aggregates = Vec::new();
+        self.group = Some(Group { keys, aggregates, before, unnesting, is_over_table, key, time });
         Ok(())
+    }
+
+    pub(super) fn is_group_key(&mut self, expr: &Expr) -> bool {
+        let identity = self.identify(expr);
+        self.group.iter().flat_map(|group| &group.keys).any(|(key, _)| *key == identity)
     }
 
     /// The slot of a key or an aggregate, if the rows are grouped and the expression is one.

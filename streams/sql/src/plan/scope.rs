@@ -8,6 +8,7 @@ use super::from_functions::check_scalar;
 use super::group::Group;
 use super::options::dotted;
 use super::originals::TYPE_OF;
+use super::row_functions::RowResult;
 use super::tree::{Member, Op, Slot, Window};
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
@@ -42,6 +43,8 @@ pub(super) struct Names<'s, 'a> {
     pub(super) computed: BTreeMap<String, Slot>,
     /// The results of the window functions, by their places in the text.
     pub(super) windows: Vec<(Span, Slot)>,
+    /// The results of the functions that return rows.
+    pub(super) row_results: Vec<RowResult>,
     /// In `QUALIFY`: the columns of the `SELECT`.
     pub(super) aliases: BTreeMap<String, (Program, Shape)>,
     /// In a pattern: its variables, with which a path can start.
@@ -61,6 +64,7 @@ impl<'s, 'a> Names<'s, 'a> {
             group: None,
             computed,
             windows,
+            row_results: Vec::new(),
             aliases,
             variables,
             declaration: None,
@@ -219,6 +223,13 @@ impl<'s, 'a> Names<'s, 'a> {
         if let Some(slot) = named(relation, name) {
             return Ok(slot);
         }
+        // As in PostgreSQL, the alias of an `UNNEST` is also the name of its column.
+        if let ([(None, element)], true) = (&relation.items[..], relation.is_element)
+            && relation.alias.as_ref() == Some(&name.text)
+            && self.binder.certain_type(*element).is_some()
+        {
+            return Ok(*element);
+        }
         if !relation.is_element {
             match (name.text.as_str(), part_of_record(&name.text), relation.record) {
                 ("_key", ..) => return Ok(relation.key),
@@ -317,7 +328,11 @@ impl Scope for Names<'_, '_> {
         self.note_comparison(expr);
         self.check_comparison(expr)?;
         self.binder.check_type_names(expr)?;
-        match (self.grouped(expr)?, &expr.kind) {
+        let known = match self.grouped(expr)? {
+            None => self.row_result(expr)?,
+            slot => slot,
+        };
+        match (known, &expr.kind) {
             (Some(slot), _) => Ok(Some(Binding::Slot(slot))),
             (None, ExprKind::Call(call)) if call.name.text == TYPE_OF => {
                 Ok(Some(Binding::Slot(self.type_test(call)?)))

@@ -1,5 +1,6 @@
 //! Queries: `WITH`, and the clauses of a `SELECT` in the order in which they apply.
 
+mod grouping;
 mod ranking;
 mod sets;
 
@@ -92,12 +93,16 @@ impl<'a> Binder<'a> {
         self.with.truncate(depth);
         self.ascend(&selected.rows.node, query.selects[0].span)?;
         selected.relation.rename(&query.columns)?;
+        if !is_answer && (query.limit.is_some() || !query.order_by.is_empty()) {
+            selected.rows = self.with_input(selected.rows)?;
+        }
         match (query.order_by.first(), self.purpose.limit(query)?) {
             (_, Some(_)) if is_answer && self.ends => {
                 selected.order.extend(self.ties(&selected.rows));
             }
             _ if is_answer => {}
             (None, None) => {}
+            (Some(_), None) if self.collected.contains(&query.selects[0].span) => {}
             (Some(_), None) if selected.rows.table.is_some() && self.rules.has_weights => {
                 selected.order.clear();
                 self.uses.ignores_order |=
@@ -151,33 +156,14 @@ impl<'a> Binder<'a> {
         order_by: &[OrderBy],
     ) -> Result<Selected, SqlError> {
         let mut names = from.names(self);
-        let is_grouped = !select.group_by.is_empty()
-            || select.having.is_some()
-            || from.window.is_some()
-            || expressions(select).map(|(expr, _)| expr).any(has_aggregate)
-            || order_by.iter().any(|key| has_aggregate(&key.expr));
-        if is_grouped {
-            for key in &select.group_by {
-                names.binder.charge(key.span, search_work(select, key))?;
-            }
-            let by: Vec<_> = select
-                .group_by
-                .iter()
-                .map(|key| {
-                    if names.is_declared(key) {
-                        key
-                    } else {
-                        selected_as(names.binder, select, key)
-                    }
-                })
-                .collect();
-            names.group_by(&by, &from.rows, select.span)?;
-        }
+        names.group_rows(select, order_by, &from.rows)?;
+        let is_grouped = names.group.is_some();
         let having = select.having.iter().flat_map(conjuncts).map(|it| names.condition(it));
         let having = having.collect::<Result<Vec<_>, _>>().map_err(|it| in_having(select, it))?;
         let is_stream = from.rows.table.is_none() && (!is_grouped || from.window.is_some());
         let windows = names.windows_of(select, order_by, is_stream)?;
         let qualify = names.qualify(select)?;
+        let unnesting = names.bind_row_calls(computed_last(select, order_by).collect())?;
         let has_header = names.binder.with_header.contains(&select.span);
         let repeats_names = has_header && names.binder.now.is_none();
         let mut projection = Projection { has_header, repeats_names, ..Projection::default() };
@@ -197,14 +183,8 @@ impl<'a> Binder<'a> {
         self.check_type_tests(&rows.node)?;
         let (mut record, mut key) = (None, rows.time);
         if let Some(group) = group {
-            rows.check_has_from()?;
             key = group.key;
-            self.call_workers(&mut rows, Before::Groups);
-            rows = self.join_subqueries(rows, false)?;
-            if window.is_none() && self.is_table_in_pipeline(select) {
-                rows = self.weighted(rows);
-            }
-            rows = self.aggregation(rows, group, window, select.span);
+            rows = self.groups_of(select, rows, group, window)?;
         } else if let Some(first) = relations.first() {
             let written = first.items.iter().find(|(name, _)| name.as_deref() == Some("_key"));
             (record, key) = (first.record, written.map_or(first.key, |(_, slot)| *slot));
@@ -217,6 +197,10 @@ impl<'a> Binder<'a> {
         rows = self.join_subqueries(rows, true)?;
         if relations.is_empty() {
             key = rows.time;
+        }
+        rows = self.add_rows(rows, unnesting, false)?;
+        if distinct.is_some() {
+            rows = self.with_input(rows)?;
         }
         rows.node.ops.append(&mut projection.ops);
         if let Some(ranking) = projection.ranking {
@@ -297,7 +281,7 @@ impl<'a> Binder<'a> {
     }
 
     fn top(&mut self, rows: Rows, ranking: Ranking) -> Result<Rows, SqlError> {
-        rows.check_has_from()?;
+        let rows = self.with_input(rows)?;
         let Ranking { partition, order, place, span } = ranking;
         if rows.table.is_some() && self.rules.has_weights {
             return Ok(self.over(rows, vec![Ordered::numbering(partition, order, place, span)]));
@@ -327,7 +311,6 @@ impl<'a> Binder<'a> {
     }
 
     fn dedup(&mut self, rows: Rows, on: Vec<Slot>, span: Span) -> Result<Rows, SqlError> {
-        rows.check_has_from()?;
         self.check_branches_differ(&on, "DISTINCT ON (…)", span)?;
         let by = self.texts(&on);
         let origin = format!("({} distinct on {by})", rows.origin);
@@ -342,14 +325,6 @@ impl<'a> Binder<'a> {
 }
 
 impl Rows {
-    pub(super) fn check_has_from(&self) -> Result<(), SqlError> {
-        if matches!(*self.node.source, Source::Nothing) {
-            Err(needs_from(self.node.span))
-        } else {
-            Ok(())
-        }
-    }
-
     pub(super) fn filter(&mut self, condition: Program, text: String, columns: &[Column]) {
         self.node.filter(condition, &text, columns);
         self.note_condition(text);
@@ -448,7 +423,7 @@ impl Projection {
                 }
                 hidden.extend(relation.is_merged().then_some(name));
                 // An element need not be an object, so a plain `*` has it as one column.
-                let is_whole = relation.is_element && of.is_none();
+                let is_whole = relation.is_element && of.is_none() && name.is_none();
                 let name = if is_whole { relation.alias.clone() } else { name.clone() };
                 names.binder.charge(span, name.as_ref().map_or(0, String::len) / BYTES_PER_WORK)?;
                 self.push(Item { name, slot: *slot, span, is_implicit: true, input })?;
@@ -557,6 +532,15 @@ fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
         SelectItem::Fields(expr) => Some((expr, None)),
         SelectItem::All { .. } => None,
     })
+}
+
+/// The expressions that follow the groups and the window functions.
+fn computed_last<'e>(
+    select: &'e Select,
+    order_by: &'e [OrderBy],
+) -> impl Iterator<Item = &'e Expr> {
+    let keys = order_by.iter().map(|key| &key.expr).chain(select.distinct.iter().flatten());
+    expressions(select).map(|(expr, _)| expr).chain(keys)
 }
 
 /// The [work](Binder::charge) of [`selected_as`], which compares the key with each alias, and visits the

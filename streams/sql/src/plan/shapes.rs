@@ -38,6 +38,16 @@ impl Binder<'_> {
         }
     }
 
+    /// Notes that a column has objects, whose fields are other columns.
+    pub(super) fn note_fields(&mut self, slot: Slot, fields: &[(&str, Slot)]) {
+        for basis in self.bases() {
+            let fields =
+                fields.iter().map(|(name, it)| ((*name).to_owned(), self.shape(*it, basis)));
+            let shape = Shape::Object { fields: fields.collect(), is_complete: true };
+            self.shapes.slots.insert((slot, basis), shape);
+        }
+    }
+
     /// The type that all values of a column certainly have. A column that is always NULL is a text.
     ///
     /// It is `None` in a dialect without typed values, for a JSON field, and for a value that is computed
@@ -335,6 +345,9 @@ impl Context for Names<'_, '_> {
             && let certain @ Shape::Scalar(_) = self.certain_shape(expr)
         {
             return Some(certain);
+        }
+        if let Some(slot) = self.equal_row_result(expr) {
+            return Some(self.binder.shape(slot, basis));
         }
         match &expr.kind {
             ExprKind::Parameter(number) => {

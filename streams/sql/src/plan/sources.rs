@@ -9,8 +9,9 @@ use vltava_schemas::Type;
 
 use super::conditions::Condition;
 use super::correlation::Outer;
-use super::from::{Joined, check_alias};
+use super::from::{Joined, cannot_join, check_alias, keeps_empty};
 use super::join_order::Product;
+use super::row_functions::RowCall;
 use super::scope::{Names, conjuncts};
 use super::subquery::inline;
 use super::table_join::latest;
@@ -82,12 +83,13 @@ impl<'a> Binder<'a> {
             if join.is_comma {
                 after_comma = all.relations.len();
             }
+            if let Some(call) =
+                RowCall::of(&join.relation).filter(|it| self.expands(&all, join, *it))
+            {
+                self.add_call(&mut all, join, call)?;
+                continue;
+            }
             match (&join.relation.kind, join.using.first()) {
-                (RelationKind::Function { name, args }, None)
-                    if name.text.eq_ignore_ascii_case("unnest") =>
-                {
-                    self.add_elements(&mut all, join, args)?;
-                }
                 (RelationKind::Lateral(query), None) => self.lateral(&mut all, join, query)?,
                 (RelationKind::Lateral(_), Some(name)) => {
                     return Err(SqlError::new(name.span, "LATERAL cannot have USING", "write ON"));
@@ -240,6 +242,39 @@ impl<'a> Binder<'a> {
         Ok(())
     }
 
+    /// Whether a function is called for each row before it. Otherwise its rows are a table, which a join can
+    /// match by keys.
+    fn expands(&self, all: &Sources, join: &ast::Join, call: RowCall<'_>) -> bool {
+        let is_cheaper = all.first().table.is_none() || call.is_plain_unnest();
+        call.is_lateral() || self.now.is_none() || is_cheaper && keeps_empty(join).is_some()
+    }
+
+    fn add_call(
+        &mut self,
+        all: &mut Sources,
+        join: &'a ast::Join,
+        call: RowCall<'a>,
+    ) -> Result<(), SqlError> {
+        let span = join.relation.span;
+        let keeps_empty = keeps_empty(join).ok_or_else(|| cannot_join(span))?;
+        if call.is_plain_unnest() {
+            return self.add_elements(all, join, call.args);
+        }
+        self.subqueries.allow(call.args.iter().map(|arg| &arg.value).chain(&join.on));
+        let (time, window) = (all.first().time, all.window.as_ref());
+        let mut names = Names { window, ..Names::new(self, &all.relations, time) };
+        let (unnesting, relation) = names.bind_relation(call)?;
+        check_alias(&all.relations, &relation, span)?;
+        all.relations.push(relation);
+        let mut names = Names { window, ..Names::new(self, &all.relations, time) };
+        let on = names.join_conditions(join.on.as_ref(), &[])?;
+        let (at, rows) = self.take_input(all, &self.subqueries.needs(&unnesting.array), true)?;
+        all.current.inputs.insert(at, self.add_rows(rows, Some(unnesting), keeps_empty)?);
+        self.reach(all, &self.needs_of(&on));
+        all.current.conditions.extend(on);
+        Ok(())
+    }
+
     fn add_elements(
         &mut self,
         all: &mut Sources,
@@ -365,7 +400,7 @@ impl<'a> Binder<'a> {
             all.current.conditions.append(&mut on);
         }
         if has_from || !on.is_empty() {
-            inner.rows.check_has_from()?;
+            inner.rows = self.with_input(inner.rows)?;
             rows = self.weighted(rows);
             let outer = Outer { node: &rows.node, parameters: &parameters, span };
             let link = self.decorrelate(&outer, &mut inner.rows.node)?;
@@ -377,7 +412,7 @@ impl<'a> Binder<'a> {
                 span,
             )?;
         } else {
-            inline(&mut rows, inner.rows.node, &parameters)?;
+            inline(&mut rows, inner.rows.node, &parameters);
         }
         all.current.inputs.insert(at, rows);
         Ok(())

@@ -13,7 +13,6 @@ use vltava_schemas::Type;
 use vltava_streams::weighted::planted;
 
 use super::correlation::{Link, Outer, Parameters, with_values};
-use super::from::needs_from;
 use super::scope::Names;
 use super::select::Selected;
 use super::tree::weighted::{TableJoinKind, Weighted};
@@ -158,15 +157,8 @@ impl Names<'_, '_> {
         let text = self.describe(expr);
         let binder = &mut *self.binder;
         let first_read = binder.reads.len();
-        if let (SubqueryKind::Exists, [only], []) =
-            (&subquery.kind, &*subquery.query.selects, &*subquery.query.order_by)
-        {
-            binder.tested.push(only.span);
-        }
-        binder.views.levels += depth / DEPTH_PER_LEVEL;
-        let (Selected { mut rows, relation, .. }, parameters) =
-            binder.enclosed(&subquery.query, self.relations, self.time)?;
-        binder.views.levels -= depth / DEPTH_PER_LEVEL;
+        let (Selected { mut rows, relation, order, .. }, parameters) =
+            binder.enclosed_value((subquery, span, depth), self.relations, self.time)?;
         let mut items = relation.items;
         let wanted = operands.len().max(1);
         if subquery.kind != SubqueryKind::Exists
@@ -185,6 +177,9 @@ impl Names<'_, '_> {
             }
         }
         let binder = &mut *self.binder;
+        if subquery.kind == SubqueryKind::Array {
+            (rows, items[0].1) = binder.collect_array(rows, items[0].1, order, span)?;
+        }
         let result = binder.hidden_column(&text);
         binder.columns[result].ty = Some(Type::Boolean.into());
         let mut program = Program::slot(result);
@@ -199,7 +194,7 @@ impl Names<'_, '_> {
                         .collect(),
                 )
             }
-            SubqueryKind::Scalar => {
+            SubqueryKind::Scalar | SubqueryKind::Array => {
                 let value = items[0].1;
                 let ty = binder.columns[value].ty.clone();
                 binder.columns[result].ty = ty;
@@ -226,8 +221,32 @@ impl Names<'_, '_> {
 }
 
 impl<'a> Binder<'a> {
+    /// Like [`Self::enclosed`], for a subquery at some depth of an expression.
+    fn enclosed_value(
+        &mut self,
+        (Subquery { kind, query, .. }, span, depth): (&'a Subquery, Span, usize),
+        relations: &[Relation],
+        time: Slot,
+    ) -> Result<(Selected, Parameters), SqlError> {
+        match (kind, &*query.selects, &*query.order_by) {
+            (SubqueryKind::Exists, [only], []) => self.tested.push(only.span),
+            (SubqueryKind::Array, [first, ..], _) => {
+                self.check_third_dialect("ARRAY with a query", span)?;
+                self.collected.push(first.span);
+            }
+            _ => {}
+        }
+        self.views.levels += depth / DEPTH_PER_LEVEL;
+        let (mut selected, parameters) = self.enclosed(query, relations, time)?;
+        self.views.levels -= depth / DEPTH_PER_LEVEL;
+        if *kind != SubqueryKind::Scalar {
+            selected.rows = self.with_input(selected.rows)?;
+        }
+        Ok((selected, parameters))
+    }
+
     /// Binds a query that can use the columns of these relations. Its result is a table, unless it lacks
-    /// `FROM`.
+    /// `FROM` and can be [inlined](inline).
     pub(super) fn enclosed(
         &mut self,
         query: &'a Query,
@@ -246,6 +265,9 @@ impl<'a> Binder<'a> {
         self.type_tests = tests;
         let parameters = self.enclosing.pop().map_or_default(|it| it.parameters);
         let mut selected = selected?;
+        if !selected.rows.node.ops.iter().all(|op| matches!(op, Op::Let(..) | Op::Time(_))) {
+            selected.rows = self.with_input(selected.rows)?;
+        }
         if !matches!(*selected.rows.node.source, Source::Nothing) {
             selected.rows = self.weighted(selected.rows);
         }
@@ -323,10 +345,12 @@ impl<'a> Binder<'a> {
             return Ok(rows);
         }
         if matches!(*rows.node.source, Source::Nothing) {
-            // A group without a key has exactly one row.
-            if pending.rows.node.reads(&|slot| self.columns[slot].outer.is_some()) {
-                return Err(needs_from(rows.node.span));
+            if self.now.is_some()
+                || pending.rows.node.reads(&|slot| self.columns[slot].outer.is_some())
+            {
+                return self.with_input(rows);
             }
+            // A group without a key has exactly one row.
             let node = self.copy(&pending.rows.node, span)?;
             let all = Rows::of_table(node, Vec::new(), pending.rows.time, &pending.rows.origin);
             let mut one = self.table_group(all, Vec::new(), &[], span).0;
@@ -353,9 +377,9 @@ impl<'a> Binder<'a> {
         let (link, ops) = match kind {
             Kind::Scalar { value, .. } if inner.table.is_none() => {
                 inner.node.ops.push(Op::Let(result, Program::slot(value)));
-                return inline(&mut rows, inner.node, &parameters).map(|()| rows);
+                inline(&mut rows, inner.node, &parameters);
+                return Ok(rows);
             }
-            Kind::Any(_) if inner.table.is_none() => return Err(needs_from(inner.node.span)),
             Kind::Any(all) if needs_null && !all.is_empty() && !planted("NOT IN ignores NULL") => {
                 return self.join_nullable([rows, inner], &all, (&parameters, &site), result);
             }
@@ -540,15 +564,14 @@ fn is_total(node: &Node) -> bool {
 }
 
 /// Computes the columns of a subquery without `FROM` in the rows around it.
-pub(super) fn inline(rows: &mut Rows, node: Node, parameters: &Parameters) -> Result<(), SqlError> {
+pub(super) fn inline(rows: &mut Rows, node: Node, parameters: &Parameters) {
     for op in node.ops {
         rows.node.ops.push(match op {
             Op::Let(slot, program) => Op::Let(slot, with_values(&program, parameters)),
             Op::Time(slot) => Op::Let(slot, Program::slot(rows.time)),
-            _ => return Err(needs_from(node.span)),
+            _ => unreachable!("a subquery with other steps has an input"),
         });
     }
-    Ok(())
 }
 
 /// The key that a value has in a topic.

@@ -12,6 +12,7 @@ use super::tree::{JoinMethod, Key, KeyForm, Member, Node, Op, Slot, Slots, Sourc
 use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
+use crate::rules::needs_dialect;
 use crate::value::Value;
 
 impl Rows {
@@ -53,6 +54,11 @@ impl Binder<'_> {
             format!("{what} is not possible in a statement of release 1.0"),
             help,
         ))
+    }
+
+    /// Rejects a construct of dialect 3 in a stored statement of an earlier one.
+    pub(super) fn check_third_dialect(&self, what: &str, span: Span) -> Result<(), SqlError> {
+        if self.rules.allows_third_constructs { Ok(()) } else { Err(needs_dialect(what, span)) }
     }
 
     /// A column that the statement does not name. A number makes its text unique.

@@ -430,11 +430,13 @@ impl<'a> Converter<'a> {
         };
         let their::FunctionArgumentList { duplicate_treatment, args, clauses } = list;
         if let [their::FunctionArg::Unnamed(their::FunctionArgExpr::Expr(query))] = &args[..]
-            && name.text == "exists"
+            && matches!(name.text.as_str(), "exists" | "array")
             && parts::is_query(query)
             && matches!((filter, over, &clauses[..], &within_group[..]), (None, None, [], []))
         {
-            return Ok(Expr { span, ..self.subquery(query, SubqueryKind::Exists)? });
+            let kind =
+                if name.text == "array" { SubqueryKind::Array } else { SubqueryKind::Exists };
+            return Ok(Expr { span, ..self.subquery(query, kind)? });
         }
         if name.text == "position" {
             return Err(lacks(span, "such call", "write position('@' IN email)"));

@@ -41,11 +41,6 @@ const HINTS: &[(&str, &str, &str)] = &[
         "use the built-in functions, or write the pipeline in Rust",
     ),
     ("insert into|delete from", "INSERT or DELETE in this place", "run it as a separate statement"),
-    (
-        "values|( values",
-        "VALUES outside of INSERT",
-        "write SELECT … FROM topic, or write records with `vltava produce`",
-    ),
     ("update|truncate", "UPDATE or TRUNCATE", BY_KEY),
     ("alter table", "ALTER TABLE", "declare it again with CREATE OR REPLACE TABLE"),
     (
@@ -136,7 +131,11 @@ const HINTS: &[(&str, &str, &str)] = &[
     ("tablesample", "TABLESAMPLE", "write WHERE _offset % 100 = 0"),
     ("into", "SELECT INTO", PIPELINE),
     ("recursive", "recursive query", "write each level as a JOIN"),
-    ("with ordinality", "WITH ORDINALITY", "leave it out, and read single elements as items[1]"),
+    (
+        "with ordinality",
+        "WITH ORDINALITY in this place",
+        "put it after a function that returns rows",
+    ),
     (
         "rollup (|cube (|grouping sets",
         "grouping set",

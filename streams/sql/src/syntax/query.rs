@@ -6,7 +6,8 @@ use super::cursor::{Cursor, Parsed};
 use super::dialect::parameter_number;
 use super::tokens::{is, is_bare_alias, is_one_of};
 use crate::ast::{
-    Expr, ExprKind, Limit, Query, Relation, RelationKind, Select, SelectItem, SetOperator,
+    Argument, Expr, ExprKind, Limit, Name, Query, Relation, RelationKind, Select, SelectItem,
+    SetOperator,
 };
 use crate::error::{Span, SqlError, SqlState};
 
@@ -28,7 +29,7 @@ const SET_WORDS: [&[SetWord]; 2] = [
 impl Cursor<'_> {
     /// Whether a query comes next.
     pub(super) fn sees_query(&self) -> bool {
-        is_one_of(self.peek(0), "select with (")
+        is_one_of(self.peek(0), "select with (") || self.sees("VALUES (")
     }
 
     pub(super) fn query(&mut self) -> Parsed<Query> {
@@ -136,10 +137,36 @@ impl Cursor<'_> {
     fn term(&mut self) -> Parsed<Select> {
         self.count_part()?;
         let span = self.span();
+        if self.eat("VALUES") {
+            return self.values_term(span);
+        }
         if !self.sees("(") {
             return self.select();
         }
         Ok(select_all(span, self.subquery()?))
+    }
+
+    /// Parses the rows after `VALUES`.
+    fn values_term(&mut self, span: Span) -> Parsed<Select> {
+        let rows = self.list(|this| {
+            let span = this.span();
+            this.expect("(")?;
+            let row = this.list(Self::expr)?;
+            this.expect(")")?;
+            Ok((span, row))
+        })?;
+        let mut columns = vec![Vec::new(); rows[0].1.len()];
+        for (span, row) in rows {
+            if row.len() != columns.len() {
+                let help = "write as many values as the first row has";
+                return Err(SqlError::new(span, "the rows of VALUES differ in length", help));
+            }
+            columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
+        }
+        let array = |all| Argument { name: None, value: Expr { kind: ExprKind::Array(all), span } };
+        let name = Name { text: RelationKind::VALUES.to_owned(), span };
+        let args = columns.into_iter().map(array).collect();
+        Ok(select_from(span, RelationKind::Function { name, args, has_ordinality: false }))
     }
 
     fn select(&mut self) -> Parsed<Select> {
@@ -228,8 +255,11 @@ pub(crate) fn select_all_of(span: Span, query: Query) -> Query {
 
 /// `SELECT * FROM (query)`
 fn select_all(span: Span, query: Box<Query>) -> Select {
-    let from =
-        Relation { kind: RelationKind::Query(query), alias: None, columns: Vec::new(), span };
+    select_from(span, RelationKind::Query(query))
+}
+
+fn select_from(span: Span, kind: RelationKind) -> Select {
+    let from = Relation { kind, alias: None, columns: Vec::new(), span };
     let items = vec![SelectItem::All { of: None, span }];
     Select { span, items, from: Some(from), ..Select::default() }
 }

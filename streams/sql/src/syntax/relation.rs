@@ -10,6 +10,7 @@ use crate::ast::{
     Argument, Expr, ExprKind, Join, JoinKind, Name, Relation, RelationKind, TableName,
 };
 use crate::error::SqlError;
+use crate::plan::takes_relations;
 
 const JOINS: [(&str, JoinKind); 10] = [
     (",", JoinKind::Cross),
@@ -48,7 +49,7 @@ impl Cursor<'_> {
         if is(self.peek(2), "(") && matches!(self.peek(1), Token::Word(_)) {
             self.eat("LATERAL");
         }
-        self.reject_lacking(&["TABLE ( CUMULATE (", "( VALUES ("])?;
+        self.reject_lacking(&["TABLE ( CUMULATE ("])?;
         let is_window = is_one_of(self.peek(2), "tumble hop session") && is(self.peek(3), "(");
         let mut span = self.span();
         let kind = if self.sees("LATERAL (") && self.eat_new("LATERAL") {
@@ -109,6 +110,12 @@ impl Cursor<'_> {
         let name = Name { text: text.to_lowercase(), span };
         let is_flinks = self.sees("DATA => TABLE")
             || self.sees("TABLE") && matches!(self.peek(1), Token::Word(_));
+        if !takes_relations(&name.text) {
+            let args = if self.sees(")") { Vec::new() } else { self.list(Self::value_argument)? };
+            self.expect(")")?;
+            let has_ordinality = self.eat("WITH ORDINALITY");
+            return Ok(RelationKind::Function { name, args, has_ordinality });
+        }
         let args = if is_flinks && ["tumble", "hop", "session"].contains(&&*name.text) {
             self.flink_arguments(&name)?
         } else if self.sees(")") {
@@ -118,13 +125,18 @@ impl Cursor<'_> {
         };
         if let Some(Argument { value: Expr { kind: ExprKind::Binary(..), span }, .. }) =
             args.first()
-            && name.text != "unnest"
         {
             let help = "write a name with a dash in quotes, as \"orders-eu\"";
             return Err(SqlError::new(*span, "this is not the name of a topic", help));
         }
         self.expect(")")?;
-        Ok(RelationKind::Function { name, args })
+        Ok(RelationKind::Function { name, args, has_ordinality: false })
+    }
+
+    fn value_argument(&mut self) -> Parsed<Argument> {
+        let name = is(self.peek(1), "=>").then(|| self.label()).transpose()?;
+        self.eat("=>");
+        Ok(Argument { name, value: self.expr()? })
     }
 
     /// Parses `TABLE t, DESCRIPTOR(time), …`. Arguments with names must have the same order.

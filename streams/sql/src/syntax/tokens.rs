@@ -286,7 +286,10 @@ pub(super) fn same_level<'p>(
 pub(super) fn starts_query(parser: &Parser<'_>, start: usize, next: &str) -> bool {
     let token = |at: usize| &parser.token_at(at).token;
     let first = (start..start + NESTING_MAX).find(|at| *token(*at) != Token::LParen);
-    let Some(first) = first.filter(|at| is_one_of(token(*at), "select with")) else { return false };
+    let is_start = |at: &usize| {
+        is_one_of(token(*at), "select with") || is(token(*at), "values") && is(token(at + 1), "(")
+    };
+    let Some(first) = first.filter(is_start) else { return false };
     (start..first).all(|open| {
         let after = same_level(parser, open).nth(1);
         after.is_some_and(|at| is_one_of(token(at), if open == start { next } else { AFTER_QUERY }))

@@ -17,7 +17,7 @@ use crate::expr::functions::Param;
 use crate::expr::{Outcome, Program, Run, Scope, canonical, compile, constant};
 use crate::value::{Arena, Failure, Value, Writer, jsonb, read_value, write_sort_key, write_value};
 
-const SORT_KEYS_MAX: usize = 16;
+pub(crate) const SORT_KEYS_MAX: usize = 16;
 
 impl Aggregate {
     /// What to [bind](Self::bind) for a call. `sorts` is the rule `sorts_distinct_lists`.

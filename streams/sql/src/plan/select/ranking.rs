@@ -113,7 +113,7 @@ impl<'a> Binder<'a> {
     ) -> Result<Rows, SqlError> {
         let calls = || all.iter().flat_map(|it| &it.calls);
         let Some(last) = calls().map(|it| it.result).max() else { return Ok(rows) };
-        rows.check_has_from()?;
+        rows = self.with_input(rows)?;
         self.call_workers(&mut rows, Before::Condition(&Program::slot(last)));
         let keys =
             all.iter().flat_map(|it| it.order.iter().map(|key| &key.slot).chain(&it.partition));
@@ -139,7 +139,7 @@ impl<'a> Binder<'a> {
     }
 
     /// The order of equal rows of a table, so that the `LIMIT` of a query keeps the same ones as a pipeline.
-    pub(super) fn ties(&self, rows: &Rows) -> Vec<SortKey> {
+    pub(in crate::plan) fn ties(&self, rows: &Rows) -> Vec<SortKey> {
         let key = match (&*rows.node.source, rows.key()) {
             (Source::Scan { .. }, own @ [key]) => {
                 self.columns[*key].primary_key.as_deref().unwrap_or(own)

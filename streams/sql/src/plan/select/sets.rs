@@ -29,8 +29,8 @@ impl<'a> Binder<'a> {
         let mut all: Vec<Selected> = Vec::new();
         let span = query.selects[0].span;
         for select in &query.selects {
-            let next = self.select(select, &[])?;
-            next.rows.check_has_from()?;
+            let mut next = self.select(select, &[])?;
+            next.rows = self.with_input(next.rows)?;
             if next.rows.table.is_some() {
                 self.check_dialect("UNION ALL of tables", select.span)?;
             }

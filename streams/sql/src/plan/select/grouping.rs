@@ -1,0 +1,59 @@
+//! Whether and by what a `SELECT` groups its rows.
+
+use super::{expressions, search_work, selected_as};
+use crate::ast::{OrderBy, Select};
+use crate::error::SqlError;
+use crate::plan::group::{Group, has_aggregate};
+use crate::plan::scope::Names;
+use crate::plan::tree::Window;
+use crate::plan::workers::Before;
+use crate::plan::{Binder, Rows};
+
+impl Names<'_, '_> {
+    /// Begins the group of a `SELECT`, if it has one.
+    pub(super) fn group_rows(
+        &mut self,
+        select: &Select,
+        order_by: &[OrderBy],
+        rows: &Rows,
+    ) -> Result<(), SqlError> {
+        let is_grouped = !select.group_by.is_empty()
+            || select.having.is_some()
+            || self.window.is_some()
+            || expressions(select).map(|(expr, _)| expr).any(has_aggregate)
+            || order_by.iter().any(|key| has_aggregate(&key.expr));
+        if !is_grouped {
+            return Ok(());
+        }
+        let mut by = Vec::new();
+        for key in &select.group_by {
+            self.binder.charge(key.span, search_work(select, key))?;
+            by.push(if self.is_declared(key) {
+                key
+            } else {
+                selected_as(self.binder, select, key)
+            });
+        }
+        self.group_by(&by, rows, select.span)
+    }
+}
+
+impl Binder<'_> {
+    /// The groups of a `SELECT` whose expressions are compiled.
+    pub(super) fn groups_of(
+        &mut self,
+        select: &Select,
+        rows: Rows,
+        mut group: Group,
+        window: Option<Window>,
+    ) -> Result<Rows, SqlError> {
+        let mut rows = self.with_input(rows)?;
+        self.call_workers(&mut rows, Before::Groups);
+        rows = self.join_subqueries(rows, false)?;
+        if window.is_none() && self.is_table_in_pipeline(select) {
+            rows = self.weighted(rows);
+        }
+        rows = self.add_rows(rows, group.unnesting.take(), false)?;
+        Ok(self.aggregation(rows, group, window, select.span))
+    }
+}
