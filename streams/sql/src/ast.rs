@@ -139,6 +139,8 @@ pub struct CreatePipeline {
     pub words: String,
     /// The first place with syntax that dialect 1 does not have.
     pub new_syntax: Option<Span>,
+    /// The same for dialect 2.
+    pub third_syntax: Option<Span>,
     /// For a materialized view, whose name is also that of the pipeline and of the target.
     pub view: Option<MaterializedView>,
 }
@@ -291,6 +293,7 @@ pub struct Query {
     pub operator: SetOperator,
     pub order_by: Vec<OrderBy>,
     pub limit: Option<(Limit, Span)>,
+    pub offset: Option<(Limit, Span)>,
     /// New names for its first columns, from `WITH name (a, b) AS (…)` or `(…) AS name (a, b)`.
     pub columns: Vec<Name>,
 }

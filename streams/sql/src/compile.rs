@@ -67,8 +67,9 @@ pub struct Plan {
     pub(crate) is_serial: bool,
     /// Whether the rows of a query have a [`SORT_HEADER`](crate::SORT_HEADER).
     pub is_sorted: bool,
-    /// The `LIMIT` of a query. The topology does not apply it.
+    /// The `LIMIT` of a query. The topology applies neither it nor the `OFFSET`.
     pub limit: Option<u64>,
+    pub(crate) offset: u64,
     /// For a query without `FROM`: its only row, as JSON, or none. Such a plan has no topology.
     pub constant: Option<Vec<Vec<u8>>>,
     /// The topics of the tasks to which its rows can return through internal topics.
@@ -190,15 +191,16 @@ impl Plan {
         mut purpose: Purpose<'a>,
     ) -> Result<Self, SqlError> {
         let options = Options::of_query(QUERY_ERRORS, emit_changes);
-        let limit = purpose.limit(query)?;
+        let counts = [purpose.limit(query)?, purpose.offset(query)?];
         let (bound, _) = bind_query(query, options, (now, !emit_changes), catalog, purpose)?;
         // The first rows of a query that does not end are a table, whose changes have no limit.
         let is_ranked = emit_changes && !query.order_by.is_empty();
-        let limit = limit.filter(|_| !is_ranked).map(|(limit, _)| limit);
+        let [limit, offset] = counts.map(|it| it.filter(|_| !is_ranked).map(|(rows, _)| rows));
         let span = bound.tree.uses.views.place(bound.tree.root.span);
         let table_columns = Arc::new(table_columns::find(&bound.tree, now, catalog)?);
         Ok(Self {
             limit,
+            offset: offset.unwrap_or(0),
             table_columns,
             ..Self::new(bound, "query", Some(QUERY_RESULT.to_owned()), span)?
         })
@@ -238,6 +240,7 @@ impl Plan {
             is_serial: false,
             is_sorted: !output.order.is_empty(),
             limit: None,
+            offset: 0,
             constant: None,
             cycle_inputs: BTreeSet::new(),
             growing: BTreeMap::new(),

@@ -138,6 +138,9 @@ fn bind_pipeline_with(
     if create.view.is_some() {
         binder.begin_view(create)?;
     }
+    if let Some(span) = create.third_syntax {
+        binder.check_third_dialect("this syntax", span)?;
+    }
     if let Some(span) = create.new_syntax {
         binder.check_dialect("this syntax", span)?;
     }

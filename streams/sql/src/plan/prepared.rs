@@ -137,7 +137,22 @@ impl Purpose<'_> {
 
     /// The `LIMIT` of a query. As in PostgreSQL, NULL is no limit.
     pub(crate) fn limit(&mut self, query: &Query) -> Result<Option<(u64, Span)>, SqlError> {
-        let (number, span) = match query.limit {
+        self.row_count(query.limit, "limit", SqlState::InvalidRowCountInLimitClause)
+    }
+
+    /// The `OFFSET` of a query, unless it is 0 or NULL.
+    pub(crate) fn offset(&mut self, query: &Query) -> Result<Option<(u64, Span)>, SqlError> {
+        let state = SqlState::InvalidRowCountInResultOffsetClause;
+        Ok(self.row_count(query.offset, "offset", state)?.filter(|(rows, _)| *rows > 0))
+    }
+
+    fn row_count(
+        &mut self,
+        written: Option<(Limit, Span)>,
+        what: &str,
+        state: SqlState,
+    ) -> Result<Option<(u64, Span)>, SqlError> {
+        let (number, span) = match written {
             None => return Ok(None),
             Some((Limit::Rows(rows), span)) => return Ok(Some((rows, span))),
             Some((Limit::Parameter(number), span)) => (number, span),
@@ -155,8 +170,8 @@ impl Purpose<'_> {
             _ => None,
         };
         rows.map(|rows| Some((rows, span))).ok_or_else(|| {
-            SqlError::new(span, "the limit is not a number of rows", "pass 0 or a greater integer")
-                .with_state(SqlState::InvalidRowCountInLimitClause)
+            let message = format!("the {what} is not a number of rows");
+            SqlError::new(span, message, "pass 0 or a greater integer").with_state(state)
         })
     }
 }

@@ -82,7 +82,8 @@ impl<'a> Binder<'a> {
         self.with.extend(&query.with);
         // A condition around a set operation or a `LIMIT` cannot limit a ranking within it.
         let limited = self.limited.clone();
-        if query.selects.len() > 1 || query.limit.is_some() {
+        let is_cut = query.limit.is_some() || query.offset.is_some();
+        if query.selects.len() > 1 || is_cut {
             self.limited.clear();
         }
         let mut selected = match &query.selects[..] {
@@ -93,14 +94,18 @@ impl<'a> Binder<'a> {
         self.with.truncate(depth);
         self.ascend(&selected.rows.node, query.selects[0].span)?;
         selected.relation.rename(&query.columns)?;
-        if !is_answer && (query.limit.is_some() || !query.order_by.is_empty()) {
+        if !is_answer && (is_cut || !query.order_by.is_empty()) {
             selected.rows = self.with_input(selected.rows)?;
         }
+        let offset = self.purpose.offset(query)?;
         match (query.order_by.first(), self.purpose.limit(query)?) {
-            (_, Some(_)) if is_answer && self.ends => {
+            _ if is_answer && self.ends && is_cut => {
                 selected.order.extend(self.ties(&selected.rows));
             }
             _ if is_answer => {}
+            (_, limit) if let Some(offset) = offset => {
+                selected = self.rows_after(selected, offset, limit)?;
+            }
             (None, None) => {}
             (Some(_), None) if self.collected.contains(&query.selects[0].span) => {}
             (Some(_), None) if selected.rows.table.is_some() && self.rules.has_weights => {

@@ -34,13 +34,15 @@ pub struct Lookup {
     conditions: KeyConditions,
     direct: Direct,
     limit: Option<Limit>,
+    offset: Option<Limit>,
     parameter_count: usize,
 }
 
 impl Lookup {
     /// `None` unless the plan is such a query. The result takes no arguments.
     pub fn of(plan: &Plan) -> Option<Self> {
-        Self::new(&plan.tree, &plan.reads, plan.limit.map(Limit::Rows), 0)
+        let counts = [plan.limit, Some(plan.offset)].map(|rows| rows.map(Limit::Rows));
+        Self::new(&plan.tree, &plan.reads, counts, 0)
     }
 
     /// Binds a prepared query for all its executions. [`Self::of`] must have accepted the plan of one.
@@ -52,14 +54,14 @@ impl Lookup {
         let options = Options::of_query(QUERY_ERRORS, false);
         let purpose = Purpose::Reuse(signature);
         let (bound, _) = bind_query(query, options, (Timestamp(0), true), catalog, purpose).ok()?;
-        let limit = query.limit.map(|(limit, _)| limit);
-        Self::new(&bound.tree, &bound.reads, limit, signature.parameters.len())
+        let counts = [query.limit, query.offset].map(|count| count.map(|(rows, _)| rows));
+        Self::new(&bound.tree, &bound.reads, counts, signature.parameters.len())
     }
 
     fn new(
         tree: &Tree,
         reads: &[Input],
-        limit: Option<Limit>,
+        [limit, offset]: [Option<Limit>; 2],
         parameter_count: usize,
     ) -> Option<Self> {
         let [Input { topic, .. }] = reads else { return None };
@@ -71,6 +73,7 @@ impl Lookup {
             conditions: KeyConditions::of(tree, topic)?.ok()?,
             direct: Direct::of(tree)?,
             limit,
+            offset,
             parameter_count,
         })
     }
@@ -89,17 +92,18 @@ impl Lookup {
         schemas: &Schemas,
     ) -> Option<Vec<Row>> {
         let values = self.values(arguments)?;
-        let limit = match self.limit {
-            None => usize::MAX,
-            Some(Limit::Rows(rows)) => usize::try_from(rows).ok()?,
-            Some(Limit::Parameter(number)) => match values.get(usize::from(number) - 1)?.get() {
-                Value::Number(rows) => usize::try_from(rows.to_i64()?).ok()?,
-                _ => return None,
+        let count = |count| match count {
+            Limit::Rows(rows) => usize::try_from(rows).ok(),
+            Limit::Parameter(number) => match values.get(usize::from(number) - 1)?.get() {
+                Value::Number(rows) => usize::try_from(rows.to_i64()?).ok(),
+                _ => None,
             },
         };
+        let limit = self.limit.map_or(Some(usize::MAX), count)?;
+        let offset = self.offset.map_or(Some(0), count)?;
         let rows =
             with_arena(|arena| self.direct.rows(&begin(&values, arena), records, schemas, arena));
-        let rows = rows.ok()?.into_iter().take(limit).map(|row| Row {
+        let rows = rows.ok()?.into_iter().skip(offset).take(limit).map(|row| Row {
             topic: None,
             key: Some(text(&row.key)),
             time: row.time.0,

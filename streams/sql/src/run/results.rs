@@ -141,8 +141,11 @@ pub(super) struct Results {
     table_topic: Option<String>,
     /// The topics of rejected records.
     rejects: Vec<String>,
+    /// Both include the rows of `OFFSET`.
     limit: u64,
     rows_max: usize,
+    /// The rows of `OFFSET` that are not dropped yet.
+    to_skip: usize,
     /// For an answer with `ORDER BY` and `LIMIT`. A dry run has none, because it describes all rows.
     pub(super) cutoff: Option<Cutoff>,
     /// See [`Self::check_order`].
@@ -176,10 +179,12 @@ impl Results {
         let is_table = writes.is_table && mode != Mode::Changes;
         let choice = match plan.limit {
             _ if plan.is_sorted && mode != Mode::Changes => Choice::Sorted,
-            None if !is_table => Choice::Newest,
+            None if !is_table && plan.offset == 0 => Choice::Newest,
             _ => Choice::First,
         };
-        let limit = plan.limit.unwrap_or(u64::MAX);
+        let limit = plan.limit.unwrap_or(u64::MAX).saturating_add(plan.offset);
+        let to_skip = usize::try_from(plan.offset).unwrap_or(usize::MAX);
+        let rows_max = rows_max.saturating_add(to_skip);
         let is_top = mode == Mode::Answer && plan.is_sorted && plan.limit.is_some();
         Self {
             mode,
@@ -189,6 +194,7 @@ impl Results {
             rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
             limit,
             rows_max: rows_max.min(usize::try_from(limit).unwrap_or(usize::MAX)),
+            to_skip,
             cutoff: is_top.then(Cutoff::default),
             needs_order: Arc::default(),
             has_partials: plan.has_partials,
@@ -394,7 +400,13 @@ impl Results {
             self.taken_at = records;
         }
         self.bytes -= self.entries.iter().map(Entry::bytes).sum::<usize>();
-        self.entries.drain(..).map(|entry| entry.row).collect()
+        self.drain_rows()
+    }
+
+    fn drain_rows(&mut self) -> Vec<Row> {
+        let skipped = self.to_skip.min(self.entries.len());
+        self.to_skip -= skipped;
+        self.entries.drain(..).skip(skipped).map(|entry| entry.row).collect()
     }
 
     pub(super) fn take_rejected(&mut self) -> Vec<Rejected> {
@@ -409,7 +421,7 @@ impl Results {
             rows_omitted = self.count.min(self.limit) - (self.taken + self.entries.len()) as u64;
         }
         Answer {
-            rows: self.entries.into_iter().map(|entry| entry.row).collect(),
+            rows: self.drain_rows(),
             rows_omitted,
             rejected: self.rejected,
             rejected_count: self.rejected_count,

@@ -47,6 +47,7 @@ impl<'a> Cursor<'a> {
     pub(super) fn begin_statement(&mut self) -> usize {
         self.parts = 0;
         self.dialect.new_syntax.set(None);
+        self.dialect.third_syntax.set(None);
         self.dialect.operators.set(0);
         self.parser.index()
     }

@@ -94,6 +94,7 @@ pub(super) struct Vltava {
     pub(super) queries: RefCell<BTreeSet<usize>>,
     /// See [`CreatePipeline::new_syntax`](crate::ast::CreatePipeline::new_syntax).
     pub(super) new_syntax: Cell<Option<Span>>,
+    pub(super) third_syntax: Cell<Option<Span>>,
     /// The greatest depth of the expressions in the current subquery or window.
     pub(super) deepest: Cell<usize>,
     /// The tokens of the text that the names of windows have stood for.
@@ -145,6 +146,11 @@ impl Vltava {
     /// Notes syntax that dialect 1 does not have.
     pub(super) fn note_new(&self, span: Span) {
         self.new_syntax.set(self.new_syntax.get().or(Some(span)));
+    }
+
+    /// Notes syntax that dialect 2 does not have either.
+    pub(super) fn note_third(&self, span: Span) {
+        self.third_syntax.set(self.third_syntax.get().or(Some(span)));
     }
 
     /// Skips a query, which the cursor parses after the expression. A placeholder has its index.

@@ -127,7 +127,6 @@ const HINTS: &[(&str, &str, &str)] = &[
     ("for system_time", "FOR SYSTEM_TIME", "write JOIN TABLE(customers) c ON o.customer = c._key"),
     ("natural", "NATURAL JOIN", "write JOIN … USING (id)"),
     ("except (", "EXCEPT for columns", "name the columns that you want"),
-    ("offset", "OFFSET", "continue after the last row with WHERE"),
     ("tablesample", "TABLESAMPLE", "write WHERE _offset % 100 = 0"),
     ("into", "SELECT INTO", PIPELINE),
     ("recursive", "recursive query", "write each level as a JOIN"),

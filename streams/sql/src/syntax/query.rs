@@ -46,10 +46,25 @@ impl Cursor<'_> {
         })?;
         let query = self.combined(0)?;
         let order_by = self.list_after("ORDER BY", Self::order_by)?;
+        let before = self.offset()?;
         let span = self.span();
         let limit = self.limit()?.map(|limit| (limit, span));
+        let offset = if before.is_some() { before } else { self.offset()? };
         (self.windows, self.session) = outer;
-        Ok(Query { with, order_by, limit, ..query })
+        Ok(Query { with, order_by, limit, offset, ..query })
+    }
+
+    fn offset(&mut self) -> Parsed<Option<(Limit, Span)>> {
+        let span = self.span();
+        if !self.eat("OFFSET") {
+            return Ok(None);
+        }
+        self.dialect.note_third(span);
+        let rows = self.row_count()?;
+        if !self.eat("ROW") {
+            self.eat("ROWS");
+        }
+        Ok(Some((rows, span)))
     }
 
     fn limit(&mut self) -> Parsed<Option<Limit>> {
@@ -244,8 +259,16 @@ impl Cursor<'_> {
 }
 
 fn query_of(select: Select) -> Query {
-    let (with, order_by, limit, columns) = Default::default();
-    Query { with, selects: vec![select], operator: SetOperator::UnionAll, order_by, limit, columns }
+    let (with, order_by, limit, offset, columns) = Default::default();
+    Query {
+        with,
+        selects: vec![select],
+        operator: SetOperator::UnionAll,
+        order_by,
+        limit,
+        offset,
+        columns,
+    }
 }
 
 /// The query `SELECT * FROM (query)`.

@@ -27,7 +27,7 @@ impl Cursor<'_> {
             if !matches!(self.peek(0), Token::EOF | Token::SemiColon) {
                 return Err(self.unexpected(
                     "a semicolon to end the statement, or clauses in the order FROM, JOIN, WHERE, \
-                     GROUP BY, HAVING, ORDER BY, LIMIT",
+                     GROUP BY, HAVING, ORDER BY, LIMIT, OFFSET",
                 ));
             }
         }
@@ -121,6 +121,7 @@ impl Cursor<'_> {
             text,
             words,
             new_syntax,
+            third_syntax: self.dialect.third_syntax.get(),
             view: None,
         };
         Ok(Statement::CreatePipeline(create))
@@ -148,6 +149,7 @@ impl Cursor<'_> {
             text: self.text_from(start).to_owned(),
             words,
             new_syntax: self.dialect.new_syntax.get(),
+            third_syntax: self.dialect.third_syntax.get(),
             view: Some(MaterializedView { if_not_exists, columns, with_no_data }),
         })
     }

@@ -17,7 +17,7 @@ pub const TEXT_BYTES_MAX: usize = 64 << 10;
 pub(super) const NESTING_MAX: usize = 12;
 
 /// What can follow a part of a query that is in parentheses.
-pub(super) const AFTER_QUERY: &str = ") union intersect except order limit fetch";
+pub(super) const AFTER_QUERY: &str = ") union intersect except order limit offset fetch";
 
 /// Words that are names only in quotes.
 const RESERVED: &str = "and as asc case desc distinct else end false from group having in is join limit \

@@ -4,7 +4,7 @@
 
 use vltava_schemas::Type;
 
-use super::{PLACES_MAX, Ranking, expressions, upper_limit};
+use super::{PLACES_MAX, Ranking, Selected, expressions, upper_limit};
 use crate::ast::{Expr, ExprKind, OrderBy, Select};
 use crate::error::{Span, SqlError};
 use crate::expr::{Program, children};
@@ -15,6 +15,7 @@ use crate::plan::tree::weighted::OverFunction;
 use crate::plan::tree::{Slot, SortKey, Source};
 use crate::plan::workers::Before;
 use crate::plan::{Binder, Rows};
+use crate::value::Value;
 
 /// The conditions of `QUALIFY`.
 #[derive(Default)]
@@ -163,6 +164,37 @@ impl<'a> Binder<'a> {
         let mut rows = self.top(rows, Ranking { partition, order, place, span })?;
         self.keep_places(&mut rows, 1);
         Ok(rows)
+    }
+
+    /// `OFFSET`: a ranking without its first places.
+    pub(super) fn rows_after(
+        &mut self,
+        Selected { rows, mut relation, spans, inputs, order }: Selected,
+        (offset, span): (u64, Span),
+        limit: Option<(u64, Span)>,
+    ) -> Result<Selected, SqlError> {
+        let end = limit.map(|(limit, _)| limit.saturating_add(offset));
+        let places = end.map(|end| usize::try_from(end).unwrap_or(usize::MAX));
+        let (mut rows, place) = if rows.table.is_some() || self.ends {
+            self.numbered(rows, Vec::new(), order, places, span)
+        } else if let Some(places) = places.filter(|_| !order.is_empty()) {
+            let place = self.typed_column("place", Type::Long);
+            let mut rows = self.top(rows, Ranking { partition: Vec::new(), order, place, span })?;
+            self.limit(&mut rows, places, span)?;
+            (rows, place)
+        } else {
+            let message = "OFFSET would have to store all rows of this stream";
+            return Err(SqlError::new(span, message, "add ORDER BY and LIMIT"));
+        };
+        let skipped = Value::integer(i64::try_from(offset).unwrap_or(i64::MAX));
+        let is_later =
+            Program::combining(&[Program::slot(place), Program::constant(skipped)], |it| {
+                Ok(Value::Bool(it[0].total_cmp(it[1]).is_gt()))
+            });
+        rows.rank = None;
+        rows.filter(is_later, format!("place > {offset}"), &self.columns);
+        relation.time = rows.time;
+        Ok(Selected { rows, relation, spans, inputs, order: Vec::new() })
     }
 
     /// `LIMIT`: a table of the first rows.
