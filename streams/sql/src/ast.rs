@@ -325,7 +325,10 @@ pub struct Select {
     pub from: Option<Relation>,
     pub joins: Vec<Join>,
     pub filter: Option<Expr>,
+    /// With `grouping_sets`, the keys of all sets.
     pub group_by: Vec<Expr>,
+    /// The sets of `ROLLUP`, `CUBE` and `GROUPING SETS`, as indexes of `group_by`. Empty without those.
+    pub grouping_sets: Vec<Vec<usize>>,
     pub having: Option<Expr>,
     pub qualify: Option<Expr>,
 }

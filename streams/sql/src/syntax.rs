@@ -10,7 +10,7 @@
 //! dialect       what `sqlparser` may do: PostgreSQL's precedence, and a bounded amount of work
 //! expression    its trees to ours
 //! cursor        the place in the tokens
-//! pattern, relation, query, session, views, write, statement
+//! pattern, relation, grouping, query, session, views, write, statement
 //! ```
 //!
 //! **Invariant:** the time is linear in the text, and every tree is shallow enough for recursion on a stack
@@ -22,6 +22,7 @@ use crate::error::{SqlError, SqlState};
 mod cursor;
 mod dialect;
 mod expression;
+mod grouping;
 mod hints;
 mod pattern;
 mod qualifiers;

@@ -43,7 +43,7 @@ impl Binder<'_> {
         let relations =
             [Relation { alias: None, items, record: None, key: time, time, is_element: false }];
         let mut names = Names::new(self, &relations, time);
-        names.group_by(&[], &rows, span)?;
+        names.group_by(&[], &[], &rows, span)?;
         let list = names.slot(&list, &mut Vec::new())?;
         let group = names.group.expect("the rows are grouped");
         let mut rows = self.aggregation(rows, group, None, span);

@@ -1,17 +1,21 @@
 //! `GROUP BY`, and aggregates.
 
+mod sets;
+
 use vltava_schemas::Type;
 
 use super::row_functions::Unnesting;
 use super::scope::Names;
 use super::tree::weighted::{TableGroup, Weighted};
-use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Source, Window};
+use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Slots, Source, Window};
 use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Call, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Aggregate, Binding, Program, children};
+use sets::Sets;
 
 /// The groups of a `SELECT`, while its expressions are compiled.
+#[derive(Default)]
 pub(super) struct Group {
     /// The keys, without the bounds of a window, each with its [identity](Names::identify).
     keys: Vec<(String, Slot)>,
@@ -20,6 +24,7 @@ pub(super) struct Group {
     before: Vec<Op>,
     /// The calls in its keys that return rows.
     pub(super) unnesting: Option<Unnesting>,
+    sets: Option<Sets>,
     is_over_table: bool,
     /// The slots of `_key` and `_time` of a group.
     pub(super) key: Slot,
@@ -36,30 +41,37 @@ fn aggregate_of(expr: &Expr) -> Option<(Aggregate, &Call)> {
 }
 
 impl Names<'_, '_> {
-    /// Groups by these expressions. From then on, only they and aggregates have values.
+    /// Groups by these expressions, or by some `sets` of them. From then on, only they and aggregates have
+    /// values.
     pub(super) fn group_by(
         &mut self,
         by: &[&Expr],
+        sets: &[Vec<usize>],
         rows: &Rows,
         span: Span,
     ) -> Result<(), SqlError> {
         let unnesting = self.bind_row_calls(by.to_vec())?;
         let mut keys = Vec::new();
         let mut before = Vec::new();
-        let mut has_window = false;
+        // The slot of each expression, or `None` for a bound of the window.
+        let mut written = Vec::new();
         for expr in by {
             self.binder.charge(expr.span, 1)?;
             if let (ExprKind::Path(path), Some(window)) = (&expr.kind, self.window)
                 && [window.start, window.end].contains(&self.resolve(path)?.0)
             {
-                has_window = true;
+                written.push(None);
                 continue;
             }
             let identity = self.identify(expr);
-            if keys.iter().all(|(other, _)| *other != identity) {
+            let at = keys.iter().position(|(other, _)| *other == identity).unwrap_or(keys.len());
+            if at == keys.len() {
                 keys.push((identity, self.slot(expr, &mut before)?));
             }
+            written.push(Some(keys[at].1));
         }
+        let has_window = written.contains(&None)
+            && sets.iter().all(|set| set.iter().any(|at| written[*at].is_none()));
         if self.window.is_some() && !has_window {
             let message = "the rows are in windows, but not grouped by them";
             return Err(SqlError::new(span, message, "add GROUP BY window_start"));
@@ -71,14 +83,26 @@ impl Names<'_, '_> {
         let time = self.binder.typed_column(&format!("({text})._time"), Type::Timestamp);
         self.binder.make_key(key, &slots);
         let is_over_table = rows.table.is_some();
+        let sets = (sets.len() > 1).then(|| {
+            let slots =
+                |set: &Vec<usize>| set.iter().filter_map(|at| written[*at]).collect::<Slots>();
+            let all: Vec<_> = sets.iter().map(slots).collect();
+            let texts =
+                all.iter().map(|set| self.binder.texts(&Vec::from_iter(set.iter().copied())));
+            let texts: Vec<_> = texts.map(|text| shorten(&text, TEXT_BYTES_MAX)).collect();
+            let text = format!("sets ({})", texts.join("), ("));
+            Sets { all, number: self.binder.typed_column(&text, Type::Long) }
+        });
         let aggregates = Vec::new();
-        self.group = Some(Group { keys, aggregates, before, unnesting, is_over_table, key, time });
+        self.group =
+            Some(Group { keys, aggregates, before, unnesting, sets, is_over_table, key, time });
         Ok(())
     }
 
-    pub(super) fn is_group_key(&mut self, expr: &Expr) -> bool {
+    /// The slot of an expression that is a key of the groups.
+    pub(super) fn group_key(&mut self, expr: &Expr) -> Option<Slot> {
         let identity = self.identify(expr);
-        self.group.iter().flat_map(|group| &group.keys).any(|(key, _)| *key == identity)
+        self.group.as_ref()?.keys.iter().find(|(key, _)| *key == identity).map(|(_, slot)| *slot)
     }
 
     /// The slot of a key or an aggregate, if the rows are grouped and the expression is one.
@@ -245,6 +269,20 @@ impl Binder<'_> {
             *text = shorten(&format!("{text} of {origin}"), TEXT_BYTES_MAX);
         }
         (format!("group {by}"), origin)
+    }
+
+    /// Like [`Self::aggregation`], also with grouping sets.
+    pub(super) fn all_groups(
+        &mut self,
+        rows: Rows,
+        mut group: Group,
+        window: Option<Window>,
+        span: Span,
+    ) -> Result<Rows, SqlError> {
+        match group.sets.take() {
+            Some(sets) => self.groups_of_sets(rows, (group, &sets), window, span),
+            None => Ok(self.aggregation(rows, group, window, span)),
+        }
     }
 
     /// One row for each group: a table, or with a window a stream.

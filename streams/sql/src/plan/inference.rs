@@ -28,7 +28,7 @@ const FIXED: [(&str, ColumnType); 9] = [
     ("current_setting", Text),
     ("similar_to", Boolean),
     ("length char_length character_length octet_length strpos ascii cardinality array_length \
-      jsonb_array_length json_array_length array_position width_bucket scale regexp_count", Integer),
+      jsonb_array_length json_array_length array_position width_bucket scale regexp_count grouping", Integer),
     ("extract div trim_scale", Numeric),
     ("date_part percentile_cont median", Double),
     ("current_date", Date),

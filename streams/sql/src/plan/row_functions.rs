@@ -89,7 +89,7 @@ impl Names<'_, '_> {
     ) -> Result<Option<Unnesting>, SqlError> {
         let mut calls = Vec::new();
         while let Some(expr) = exprs.pop() {
-            if !has(expr, returns_rows) || self.is_group_key(expr) {
+            if !has(expr, returns_rows) || self.group_key(expr).is_some() {
                 continue;
             }
             match &expr.kind {

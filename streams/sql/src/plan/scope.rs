@@ -324,6 +324,9 @@ impl Scope for Names<'_, '_> {
                 return Ok(Some(Binding::Constant(OwnedValue::new(value))));
             }
         }
+        if let Some(program) = self.grouping(expr)? {
+            return Ok(Some(Binding::Computed(program)));
+        }
         self.check_aggregate_is_inner(expr)?;
         self.note_comparison(expr);
         self.check_comparison(expr)?;

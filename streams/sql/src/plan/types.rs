@@ -19,7 +19,7 @@ const FIXED: [(&str, Type); 6] = [
       bool_or every", Type::Boolean),
     ("count row_number length char_length character_length octet_length strpos ascii cardinality \
       array_length jsonb_array_length json_array_length array_position width_bucket scale sign rank \
-      dense_rank", Type::Long),
+      dense_rank grouping", Type::Long),
     ("sqrt exp ln log log10 pi radians degrees sin cos tan asin acos atan atan2 var_pop var_samp variance \
       stddev_pop stddev_samp stddev approx_percentile", Type::Double),
     ("lower upper initcap btrim trim ltrim rtrim lpad rpad left right substring substr overlay replace \

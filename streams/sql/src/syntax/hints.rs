@@ -135,11 +135,6 @@ const HINTS: &[(&str, &str, &str)] = &[
         "WITH ORDINALITY in this place",
         "put it after a function that returns rows",
     ),
-    (
-        "rollup (|cube (|grouping sets",
-        "grouping set",
-        "write a SELECT for each grouping, with UNION ALL between them",
-    ),
     ("collate", "COLLATE", "compare lower(a) with lower(b); text is ordered by its bytes"),
     ("all rows", "ALL ROWS PER MATCH", "leave it out, and name what you need in MEASURES"),
     ("isnull", "ISNULL", "write IS NULL"),

@@ -205,17 +205,25 @@ impl Cursor<'_> {
         let from = self.eat("FROM").then(|| self.relation()).transpose()?;
         let joins = if from.is_some() { self.joins()? } else { Vec::new() };
         let filter = self.expr_after("WHERE")?;
-        let group_by = self.list_after("GROUP BY", |this| {
-            this.reject_lacking(&["ROLLUP (", "CUBE (", "GROUPING SETS"])?;
-            this.expr()
-        })?;
+        let (group_by, grouping_sets) = self.group_by()?;
         let having = self.expr_after("HAVING")?;
         self.check_session(&group_by)?;
         // Dialects differ in the order of these two clauses.
         self.skip_windows(windows);
         let qualify = self.eat_new("QUALIFY").then(|| self.expr()).transpose()?;
         self.skip_windows(windows);
-        Ok(Select { span, distinct, items, from, joins, filter, group_by, having, qualify })
+        Ok(Select {
+            span,
+            distinct,
+            items,
+            from,
+            joins,
+            filter,
+            group_by,
+            grouping_sets,
+            having,
+            qualify,
+        })
     }
 
     fn item(&mut self) -> Parsed<SelectItem> {

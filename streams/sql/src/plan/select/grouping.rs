@@ -18,6 +18,7 @@ impl Names<'_, '_> {
         rows: &Rows,
     ) -> Result<(), SqlError> {
         let is_grouped = !select.group_by.is_empty()
+            || !select.grouping_sets.is_empty()
             || select.having.is_some()
             || self.window.is_some()
             || expressions(select).map(|(expr, _)| expr).any(has_aggregate)
@@ -34,7 +35,7 @@ impl Names<'_, '_> {
                 selected_as(self.binder, select, key)
             });
         }
-        self.group_by(&by, rows, select.span)
+        self.group_by(&by, &select.grouping_sets, rows, select.span)
     }
 }
 
@@ -54,6 +55,6 @@ impl Binder<'_> {
             rows = self.weighted(rows);
         }
         rows = self.add_rows(rows, group.unnesting.take(), false)?;
-        Ok(self.aggregation(rows, group, window, select.span))
+        self.all_groups(rows, group, window, select.span)
     }
 }
