@@ -149,7 +149,9 @@ impl Binder<'_> {
                     Expr { kind: ExprKind::Cast { value: field.into(), to, is_try: false }, span }
                 }
             };
-            items.push((Some(name.clone()), names.slot(&column, &mut rows.node.ops)?));
+            let slot = names.slot(&column, &mut rows.node.ops)?;
+            names.binder.columns[slot].declared_in = Some(record);
+            items.push((Some(name.clone()), slot));
         }
         if table.has_all_columns() {
             relation.items.clear();

@@ -1,5 +1,6 @@
 //! `GROUP BY`, and aggregates.
 
+mod dependent;
 mod sets;
 
 use vltava_schemas::Type;
@@ -22,6 +23,8 @@ pub(super) struct Group {
     aggregates: Vec<(String, AggregateCall)>,
     /// What computes the keys and the inputs of the aggregates.
     before: Vec<Op>,
+    /// What restores the columns that its keys determine.
+    after: Vec<Op>,
     /// The calls in its keys that return rows.
     pub(super) unnesting: Option<Unnesting>,
     sets: Option<Sets>,
@@ -93,9 +96,18 @@ impl Names<'_, '_> {
             let text = format!("sets ({})", texts.join("), ("));
             Sets { all, number: self.binder.typed_column(&text, Type::Long) }
         });
-        let aggregates = Vec::new();
-        self.group =
-            Some(Group { keys, aggregates, before, unnesting, sets, is_over_table, key, time });
+        let (aggregates, after) = Default::default();
+        self.group = Some(Group {
+            keys,
+            aggregates,
+            before,
+            after,
+            unnesting,
+            sets,
+            is_over_table,
+            key,
+            time,
+        });
         Ok(())
     }
 
@@ -192,6 +204,9 @@ impl Names<'_, '_> {
             (Some(group), "_key") if taken == 1 => Ok((Binding::Slot(group.key), 1)),
             (Some(group), "_time") if taken == 1 => Ok((Binding::Slot(group.time), 1)),
             _ => {
+                if self.keep_in_groups(slot) {
+                    return Ok((Binding::Slot(slot), taken));
+                }
                 let message = format!("{} can differ within a group", name.text);
                 let help = "add it to GROUP BY, or use it in an aggregate such as max()";
                 Err(SqlError::new(name.span, message, help).with_state(SqlState::GroupingError))
@@ -279,10 +294,13 @@ impl Binder<'_> {
         window: Option<Window>,
         span: Span,
     ) -> Result<Rows, SqlError> {
-        match group.sets.take() {
-            Some(sets) => self.groups_of_sets(rows, (group, &sets), window, span),
-            None => Ok(self.aggregation(rows, group, window, span)),
-        }
+        let after = std::mem::take(&mut group.after);
+        let mut rows = match group.sets.take() {
+            Some(sets) => self.groups_of_sets(rows, (group, &sets), window, span)?,
+            None => self.aggregation(rows, group, window, span),
+        };
+        rows.node.ops.extend(after);
+        Ok(rows)
     }
 
     /// One row for each group: a table, or with a window a stream.

@@ -401,9 +401,10 @@ impl Projection {
         of: Option<&str>,
         span: Span,
     ) -> Result<(), SqlError> {
-        if names.group.is_some() {
+        if names.group.is_some() && !names.keep_all_in_groups(of) {
             let help = "list the keys of GROUP BY, and aggregates such as count(*)";
-            return Err(SqlError::new(span, "* has no single value for a group", help));
+            let error = SqlError::new(span, "* has no single value for a group", help);
+            return Err(error.with_state(SqlState::GroupingError));
         }
         let is_meant = |it: &&Relation| of.is_none() || it.alias.as_deref() == of;
         let relations: Vec<_> = names.relations.iter().filter(is_meant).collect();

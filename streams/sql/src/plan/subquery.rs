@@ -159,6 +159,9 @@ impl Names<'_, '_> {
         let first_read = binder.reads.len();
         let (Selected { mut rows, relation, order, .. }, parameters) =
             binder.enclosed_value((subquery, span, depth), self.relations, self.time)?;
+        for slot in parameters.values() {
+            self.keep_in_groups(*slot);
+        }
         let mut items = relation.items;
         let wanted = operands.len().max(1);
         if subquery.kind != SubqueryKind::Exists

@@ -157,6 +157,8 @@ pub(crate) struct Column {
     /// Of a `_key`: the columns of its table's primary key, if that is known. It is empty if the table has
     /// at most one row.
     pub(crate) primary_key: Option<Vec<Slot>>,
+    /// Of a declared column: the record of its table.
+    pub(crate) declared_in: Option<Slot>,
     /// Of a parameter of a subquery: the column of the outer query.
     pub(crate) outer: Option<Slot>,
     /// Of a placeholder in a key: the place of the operator whose rows nothing identifies.

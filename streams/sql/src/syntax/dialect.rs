@@ -97,7 +97,7 @@ pub(super) struct Vltava {
     pub(super) third_syntax: Cell<Option<Span>>,
     /// The greatest depth of the expressions in the current subquery or window.
     pub(super) deepest: Cell<usize>,
-    /// The tokens of the text that the names of windows have stood for.
+    /// The size of what the names of windows and the comparisons of rows have repeated.
     pub(super) copied: Cell<usize>,
     /// Why the dialect has stopped the parser.
     rejection: RefCell<Option<SqlError>>,

@@ -5,6 +5,7 @@
 //! the build.
 
 mod parts;
+mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,6 +69,7 @@ impl<'a> Converter<'a> {
         }
         self.deeper(1, |this| match expr {
             _ if parts::is_query(expr) => this.subquery(expr, SubqueryKind::Scalar),
+            _ if let Some(rows) = rows::comparison(expr) => this.compare_rows(rows),
             Their::BinaryOp { left, op, right } => this.binary(left, op, right),
             Their::Function(function) => this.function(function),
             Their::CompoundFieldAccess { root, access_chain } => this.access(root, access_chain),
@@ -326,7 +328,7 @@ impl<'a> Converter<'a> {
                 let span = self.all(items.first())?.first().map_or_default(|it| it.span);
                 Err(lacks(
                     span,
-                    "row value",
+                    "row value here, but only around =, <> or IN",
                     "leave the parentheses out, or write jsonb_build_array(a, b)",
                 ))
             }
