@@ -66,6 +66,16 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("from_unixtime", "to_timestamp(seconds)"),
     ("unix_timestamp", "extract(epoch FROM time)"),
     ("year month day hour minute", "extract(hour FROM time)"),
+    ("timestampdiff datediff", "extract(epoch FROM stop - start), which counts seconds"),
+    ("timestampadd dateadd", "time + INTERVAL '1 hour'"),
+    ("convert_tz", "time AT TIME ZONE 'Europe/Prague'"),
+    ("to_timestamp_ltz", "to_timestamp(seconds)"),
+    (
+        "current_watermark proctime",
+        "_time, the time of the record; late ones go to the topic for errors",
+    ),
+    ("listagg", "string_agg(text, separator)"),
+    ("split_index", "split_part(text, separator, 1), which counts from 1"),
     ("json_extract json_value extractjsonfield", "a.b, or text::jsonb ->> 'b'"),
 ];
 

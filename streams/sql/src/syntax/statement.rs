@@ -210,7 +210,8 @@ impl Cursor<'_> {
         }
         table.options = self.options()?;
         if self.sees("AS") {
-            let help = "write CREATE PIPELINE name AS INSERT INTO topic SELECT …";
+            let help = "write CREATE MATERIALIZED VIEW name AS SELECT …, or CREATE PIPELINE name AS \
+                        INSERT INTO topic SELECT …";
             return Err(SqlError::new(self.span(), "there is no CREATE TABLE with a query", help)
                 .with_state(SqlState::FeatureNotSupported));
         }
