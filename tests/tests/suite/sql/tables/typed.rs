@@ -75,15 +75,19 @@ pub(crate) fn typed_values_equal_postgresql() -> Tested {
         if case % CASES_PER_LOAD == 0 {
             tables = load([&mut oracle, &mut port], &mut random)?;
         }
-        let text = generate_from(GRAMMAR, "result", &mut random).pop().unwrap();
+        let is_computed = case % 8 == 0;
+        let rule = if is_computed { "computed" } else { "result" };
+        let text = generate_from(GRAMMAR, rule, &mut random).pop().unwrap();
         let expected = outcome(&mut oracle, &text, None);
         with_rows += u32::from(expected.as_ref().is_ok_and(|it| !it.1.is_empty()));
         errors += u32::from(expected.is_err());
-        let found = [
+        let mut found = vec![
             ("text", outcome(&mut port, &text, None)),
             ("binary", outcome(&mut port, &text, Some(&mut oracle))),
-            ("pipeline", as_pipeline(&text, &tables, &mut random, &mut oracle)),
         ];
+        if !is_computed {
+            found.push(("pipeline", as_pipeline(&text, &tables, &mut random, &mut oracle)));
+        }
         if let Some((way, found)) = found.iter().find(|it| it.1 != expected) {
             failures.push(format!("{text}\n  {way}: {found:?}\n  PostgreSQL: {expected:?}"));
         }
