@@ -57,6 +57,11 @@ impl Runner<'_> {
         if existing.as_ref() == Some(&key) {
             return self.say(format!("index on {topic} exists already"));
         }
+        if self.topics.view_owning(&topic).is_some() {
+            let message = "a materialized view has only the index that it keeps itself";
+            let help = "to look rows up by a column, group them by it in the view";
+            return Err(unsupported(name, message, help));
+        }
         if key.iter().any(|column| column.contains(',') || column.trim() != column.as_str()) {
             let message = "the name of an indexed column cannot have a comma or surrounding spaces";
             return Err(unsupported(name, message, "rename the column"));

@@ -16,13 +16,15 @@ use crate::run::plan;
 use crate::support::{Cluster, LIMITS, START, values};
 
 /// Each query with its arguments, and whether it can be bound once for all executions.
-const QUERIES: [(&str, &[&str], bool); 15] = [
+const QUERIES: [(&str, &[&str], bool); 17] = [
     ("SELECT * FROM plain WHERE d = $1", &["2024-01-01"], true),
     ("SELECT * FROM TABLE(plain) WHERE d = $1 AND n = $2", &["2024-01-01", "7"], true),
     ("SELECT * FROM one WHERE a = $1", &["1.0"], true),
     ("SELECT n + $2 FROM one WHERE $1 = a AND n > $2", &["10", "20"], true),
     ("SELECT n FROM one WHERE a IN (1, 1.00, NULL, $1)", &["2"], true),
     ("SELECT n FROM one WHERE a = ANY($1) ORDER BY n DESC LIMIT $2", &["[1,2,10]", "2"], true),
+    ("SELECT n FROM one WHERE a IN (1, 2, 10) ORDER BY n LIMIT $1 OFFSET $2", &["1", "1"], true),
+    ("SELECT n FROM two WHERE (a, d) IN ((1, $1), (10, $1))", &["2024-01-02"], true),
     ("SELECT n, _time FROM one WHERE _key IN ('1', $1)", &["10"], true),
     ("SELECT * FROM (SELECT a AS b, n FROM one) s WHERE b = 2", &[], true),
     ("SELECT * FROM two WHERE a = $1", &["1"], true),

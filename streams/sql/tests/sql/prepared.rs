@@ -66,6 +66,7 @@ fn columns_have_names_and_types_before_the_first_row() {
             "SELECT * FROM orders JOIN users USING (id)",
             "id numeric, mixed jsonb, items jsonb, paid bool, name text, born date",
         ),
+        ("SELECT * FROM unnest(ARRAY[1], ARRAY['a'])", "unnest int4, unnest text"),
         ("SELECT * FROM empty", "_value jsonb"),
         ("SELECT count(*), sum(id), sum(id / 2) FROM users", "count int8, sum int8, sum int8"),
         (
@@ -95,6 +96,11 @@ fn parameters_get_types_from_their_places_and_are_never_read_as_sql() {
         ("WHERE name = $1", 25, "' OR ''='", ""),
         ("WHERE left(name, $1) = 'Bo'", 23, "2", "[2]"),
         ("ORDER BY id DESC LIMIT $1", 20, "1", "[2]"),
+        ("ORDER BY id DESC OFFSET $1 ROWS", 20, "1", "[1]"),
+        ("WHERE id IN (SELECT id FROM users ORDER BY id OFFSET $1)", 20, "1", "[2]"),
+        ("WHERE id IN (SELECT generate_series(2, $1))", 23, "3", "[2]"),
+        ("JOIN (VALUES ($1), (7)) v (id) USING (id)", 23, "2", "[2]"),
+        ("JOIN unnest($1::int[], ARRAY['a']) u (id, tag) USING (id)", 1007, "[7,1]", "[1]"),
     ] {
         let prepared = prepare(&cluster, &format!("SELECT id FROM users {rest}"));
         assert_eq!(prepared.1.parameters[0].oid(), oid, "{rest}");
