@@ -15,9 +15,10 @@
 //!
 //! ```text
 //! error, ast             errors with their place; statements as trees
-//! syntax                 text to trees, within limits
+//! from_functions         the functions of FROM that read relations
 //! value                  numbers, times and JSON; rows and keys as bytes
 //! expr                   expressions as flat steps; functions and aggregates
+//! syntax                 text to trees, within limits
 //! column, cell           the types of result columns and of parameters; the values of such columns
 //! debezium, declaration  change events of a database; how a topic is read as a table
 //! catalog                what a statement can name
@@ -42,6 +43,7 @@ mod debezium;
 mod declaration;
 mod error;
 mod expr;
+mod from_functions;
 mod lower;
 mod pg_catalog;
 mod plan;

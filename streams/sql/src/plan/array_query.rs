@@ -18,6 +18,7 @@ impl Binder<'_> {
         mut order: Vec<SortKey>,
         span: Span,
     ) -> Result<(Rows, Slot), SqlError> {
+        self.check_third_dialect("ARRAY with a query", span)?;
         let mut ties = self.ties(&rows);
         ties.retain(|key| self.check_order(key.slot, span).is_ok());
         ties.truncate(SORT_KEYS_MAX.saturating_sub(order.len()));

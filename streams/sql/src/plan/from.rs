@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use vltava_schemas::{Step, Type};
 
-use super::from_functions::FUNCTIONS;
 use super::options::{boolean, dotted, length};
 use super::row_functions::RowCall;
 use super::scope::Names;
@@ -12,6 +11,7 @@ use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Wind
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind, TableName};
 use crate::error::{Span, SqlError, SqlState, closest};
+use crate::from_functions::FUNCTIONS;
 use crate::pg_catalog::names::{catalog_relation, name_in_pipeline, without_schema};
 use crate::pg_catalog::{self, is_catalog_topic};
 
@@ -396,6 +396,34 @@ impl<'a> Binder<'a> {
         Ok(Joined { rows, ..joined })
     }
 
+    /// The rows of a call that uses no relation before it.
+    fn rows_of_call(&mut self, call: RowCall<'a>) -> Result<Joined, SqlError> {
+        let span = call.relation.span;
+        let rows = self.after(Node::new(Source::Nothing, span), "", Vec::new());
+        if call.is_plain_unnest() {
+            let rows = self.with_input(rows)?;
+            let time = rows.time;
+            let items = Vec::new();
+            let one =
+                Relation { alias: None, items, record: None, key: time, time, is_element: false };
+            let join = ast::Join {
+                kind: ast::JoinKind::Cross,
+                relation: call.relation.clone(),
+                on: None,
+                using: Vec::new(),
+                is_comma: true,
+            };
+            let left = Joined { rows, relations: vec![one], window: None };
+            let mut joined = self.unnest(left, &join, call.args)?;
+            joined.relations.remove(0);
+            return Ok(joined);
+        }
+        self.subqueries.allow_arguments(call.args);
+        let (unnesting, relation) = Names::new(self, &[], rows.time).bind_relation(call)?;
+        let rows = self.add_rows(rows, Some(unnesting), false)?;
+        Ok(Joined { rows, relations: vec![relation], window: None })
+    }
+
     /// Joins rows with the elements of an array in them.
     pub(super) fn unnest(
         &mut self,
@@ -521,8 +549,8 @@ pub(super) fn check_alias(all: &[Relation], new: &Relation, span: Span) -> Resul
     }
 }
 
-/// Whether a join keeps a row for which a function returns none. `None` if a step without state cannot compute
-/// the join.
+/// Whether a join keeps a row for which a function returns none. `None` if a step without state cannot
+/// compute the join.
 pub(super) fn keeps_empty(join: &ast::Join) -> Option<bool> {
     let has_condition = join.on.iter().any(|on| on.kind != ExprKind::Bool(true));
     match join.kind {

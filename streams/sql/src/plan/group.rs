@@ -5,10 +5,10 @@ mod sets;
 
 use vltava_schemas::Type;
 
-use super::row_functions::Unnesting;
 use super::scope::Names;
 use super::tree::weighted::{TableGroup, Weighted};
 use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Slots, Source, Window};
+use super::unnesting::Unnesting;
 use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Call, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError, SqlState};
@@ -90,9 +90,11 @@ impl Names<'_, '_> {
             let slots =
                 |set: &Vec<usize>| set.iter().filter_map(|at| written[*at]).collect::<Slots>();
             let all: Vec<_> = sets.iter().map(slots).collect();
-            let texts =
-                all.iter().map(|set| self.binder.texts(&Vec::from_iter(set.iter().copied())));
-            let texts: Vec<_> = texts.map(|text| shorten(&text, TEXT_BYTES_MAX)).collect();
+            let texts = all.iter().map(|set| {
+                let own = keys.iter().map(|(_, slot)| *slot).filter(|slot| set.contains(slot));
+                shorten(&self.binder.texts(&own.collect::<Vec<_>>()), TEXT_BYTES_MAX)
+            });
+            let texts: Vec<_> = texts.collect();
             let text = format!("sets ({})", texts.join("), ("));
             Sets { all, number: self.binder.typed_column(&text, Type::Long) }
         });

@@ -278,6 +278,15 @@ impl Binder<'_> {
         Ok(signature)
     }
 
+    /// The name of the column at this index, if an earlier one has the same. Only a header can repeat it.
+    pub(super) fn repeated_name(&self, name: &str, at: usize) -> String {
+        if self.with_header.is_empty() {
+            format!("{name}_{}", at + 1)
+        } else {
+            unique_field(name, at)
+        }
+    }
+
     /// The names in an object, in the order of their first appearance. `None` if they are not known.
     fn fields_of(&mut self, object: Slot) -> Option<Vec<String>> {
         let parts = self.columns[object].parts.clone();

@@ -9,37 +9,22 @@ use std::sync::Arc;
 
 use vltava_schemas::Type;
 
-use super::from::Joined;
 use super::inference::Basis;
 use super::scope::Names;
-use super::select::unique_field;
-use super::tree::{Key, KeyForm, Member, Node, Op, Slot, Source};
+use super::tree::{Key, KeyForm, Member, Op, Slot};
+use super::unnesting::{RowResult, Unnesting};
 use super::{Binder, Relation, Rows, TEXT_BYTES_MAX, shorten};
-use crate::ast::{self, Argument, Call, Expr, ExprKind, JoinKind, Name, RelationKind};
-use crate::error::{Span, SqlError, SqlState};
+use crate::ast::{self, Argument, Call, Expr, ExprKind, Name, RelationKind};
+use crate::error::{SqlError, SqlState};
 use crate::expr::{Aggregate, Program, children};
+use crate::from_functions::takes_relations;
 use crate::value::{Arena, Failure, RowWriter, Value};
 use table::Elements;
-
-/// The steps that turn a row into those of some calls.
-pub(super) struct Unnesting {
-    pub(super) array: Program,
-    element: Slot,
-    /// They compute the columns from an element.
-    ops: Vec<Op>,
-}
-
-/// The result of such a call in an expression.
-pub(super) struct RowResult {
-    span: Span,
-    identity: String,
-    slot: Slot,
-}
 
 /// A call in `FROM` whose arguments are values.
 #[derive(Clone, Copy)]
 pub(super) struct RowCall<'a> {
-    relation: &'a ast::Relation,
+    pub(super) relation: &'a ast::Relation,
     name: &'a Name,
     pub(super) args: &'a [Argument],
     has_ordinality: bool,
@@ -51,7 +36,7 @@ impl<'a> RowCall<'a> {
             return None;
         };
         let call = Self { relation, name, args, has_ordinality: *has_ordinality };
-        (!super::takes_relations(&name.text)).then_some(call)
+        (!takes_relations(&name.text)).then_some(call)
     }
 
     /// Whether it is `UNNEST(array) AS name`, which all dialects have. The fields of its element are columns.
@@ -77,6 +62,11 @@ fn returns_rows(kind: &ExprKind) -> bool {
     matches!(kind, ExprKind::Call(call) if table::find(&call.name.text).is_some())
 }
 
+/// Whether an expression calls a function that returns rows.
+pub(super) fn has_row_call(expr: &Expr) -> bool {
+    has(expr, returns_rows)
+}
+
 fn has(expr: &Expr, is_wanted: fn(&ExprKind) -> bool) -> bool {
     is_wanted(&expr.kind) || children(expr).into_iter().any(|it| has(it, is_wanted))
 }
@@ -89,7 +79,7 @@ impl Names<'_, '_> {
     ) -> Result<Option<Unnesting>, SqlError> {
         let mut calls = Vec::new();
         while let Some(expr) = exprs.pop() {
-            if !has(expr, returns_rows) || self.group_key(expr).is_some() {
+            if !has_row_call(expr) || self.group_key(expr).is_some() {
                 continue;
             }
             match &expr.kind {
@@ -233,10 +223,7 @@ impl Names<'_, '_> {
             let own = match (column.name.as_str(), at) {
                 ("", _) if columns.len() == 1 => alias.clone(),
                 ("", 0) => name.text.clone(),
-                ("", _) if self.binder.with_header.is_empty() => {
-                    format!("{}_{}", name.text, at + 1)
-                }
-                ("", _) => unique_field(&name.text, at),
+                ("", _) => self.binder.repeated_name(&name.text, at),
                 (own, _) => own.to_owned(),
             };
             items.push((Some(own), slot));
@@ -257,35 +244,7 @@ impl Names<'_, '_> {
     }
 }
 
-impl<'a> Binder<'a> {
-    /// The rows of a call that uses no relation before it.
-    pub(super) fn rows_of_call(&mut self, call: RowCall<'a>) -> Result<Joined, SqlError> {
-        let span = call.relation.span;
-        let rows = self.after(Node::new(Source::Nothing, span), "", Vec::new());
-        if call.is_plain_unnest() {
-            let rows = self.with_input(rows)?;
-            let time = rows.time;
-            let items = Vec::new();
-            let one =
-                Relation { alias: None, items, record: None, key: time, time, is_element: false };
-            let join = ast::Join {
-                kind: JoinKind::Cross,
-                relation: call.relation.clone(),
-                on: None,
-                using: Vec::new(),
-                is_comma: true,
-            };
-            let left = Joined { rows, relations: vec![one], window: None };
-            let mut joined = self.unnest(left, &join, call.args)?;
-            joined.relations.remove(0);
-            return Ok(joined);
-        }
-        self.subqueries.allow(call.args.iter().map(|arg| &arg.value));
-        let (unnesting, relation) = Names::new(self, &[], rows.time).bind_relation(call)?;
-        let rows = self.add_rows(rows, Some(unnesting), false)?;
-        Ok(Joined { rows, relations: vec![relation], window: None })
-    }
-
+impl Binder<'_> {
     /// Replaces each row with those of its calls. With `keeps_empty`, one without any gets NULLs.
     pub(super) fn add_rows(
         &mut self,

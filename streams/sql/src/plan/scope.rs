@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use vltava_schemas::SchemaType;
 
-use super::from_functions::check_scalar;
 use super::group::Group;
 use super::options::dotted;
 use super::originals::TYPE_OF;
-use super::row_functions::RowResult;
 use super::tree::{Member, Op, Slot, Window};
+use super::unnesting::RowResult;
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
 use crate::column::{ColumnType, Shape};
 use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Binding, Program, Scope, Typing, canonical_with, children, compile, quoted};
+use crate::from_functions::check_scalar;
 use crate::pg_catalog::{is_catalog_topic, unsupported};
 use crate::value::{OwnedValue, Value};
 

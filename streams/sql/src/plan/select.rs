@@ -82,8 +82,7 @@ impl<'a> Binder<'a> {
         self.with.extend(&query.with);
         // A condition around a set operation or a `LIMIT` cannot limit a ranking within it.
         let limited = self.limited.clone();
-        let is_cut = query.limit.is_some() || query.offset.is_some();
-        if query.selects.len() > 1 || is_cut {
+        if query.selects.len() > 1 || query.limit.is_some() || query.offset.is_some() {
             self.limited.clear();
         }
         let mut selected = match &query.selects[..] {
@@ -94,6 +93,17 @@ impl<'a> Binder<'a> {
         self.with.truncate(depth);
         self.ascend(&selected.rows.node, query.selects[0].span)?;
         selected.relation.rename(&query.columns)?;
+        self.apply_order(selected, query, is_answer)
+    }
+
+    /// `ORDER BY`, `OFFSET` and `LIMIT`. As a part of [`Self::query`], this would take stack at each level.
+    fn apply_order(
+        &mut self,
+        mut selected: Selected,
+        query: &Query,
+        is_answer: bool,
+    ) -> Result<Selected, SqlError> {
+        let is_cut = query.limit.is_some() || query.offset.is_some();
         if !is_answer && (is_cut || !query.order_by.is_empty()) {
             selected.rows = self.with_input(selected.rows)?;
         }

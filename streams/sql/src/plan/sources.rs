@@ -260,7 +260,8 @@ impl<'a> Binder<'a> {
         if call.is_plain_unnest() {
             return self.add_elements(all, join, call.args);
         }
-        self.subqueries.allow(call.args.iter().map(|arg| &arg.value).chain(&join.on));
+        self.subqueries.allow_arguments(call.args);
+        self.subqueries.allow(&join.on);
         let (time, window) = (all.first().time, all.window.as_ref());
         let mut names = Names { window, ..Names::new(self, &all.relations, time) };
         let (unnesting, relation) = names.bind_relation(call)?;

@@ -19,7 +19,7 @@ use super::tree::weighted::{TableJoinKind, Weighted};
 use super::tree::{Node, Op, Slot, Slots, Source};
 use super::views::DEPTH_PER_LEVEL;
 use super::{Binder, Relation, Rows};
-use crate::ast::{BinaryOperator, Expr, ExprKind, Query, Subquery, SubqueryKind};
+use crate::ast::{Argument, BinaryOperator, Expr, ExprKind, Query, Subquery, SubqueryKind};
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Aggregate, Comparison, Program, children};
 use crate::value::{Arena, Failure, OwnedValue, Value, record_key, with_arena};
@@ -73,6 +73,11 @@ enum Kind {
 impl<'a> Subqueries<'a> {
     pub(super) fn allow(&mut self, exprs: impl IntoIterator<Item = &'a Expr>) {
         self.allow_at(0, exprs);
+    }
+
+    /// The arguments of a function in `FROM` take as much stack as a further level.
+    pub(super) fn allow_arguments(&mut self, args: &'a [Argument]) {
+        self.allow_at(DEPTH_PER_LEVEL, args.iter().map(|arg| &arg.value));
     }
 
     fn allow_at(&mut self, depth: usize, exprs: impl IntoIterator<Item = &'a Expr>) {
@@ -153,12 +158,33 @@ impl Names<'_, '_> {
                 .with_state(SqlState::FeatureNotSupported));
         };
         let operands = children(expr).into_iter().map(|it| self.program(it));
-        let mut operands = operands.collect::<Result<Vec<_>, _>>()?;
+        let operands = operands.collect::<Result<Vec<_>, _>>()?;
         let text = self.describe(expr);
         let binder = &mut *self.binder;
         let first_read = binder.reads.len();
-        let (Selected { mut rows, relation, order, .. }, parameters) =
-            binder.enclosed_value((subquery, span, depth), self.relations, self.time)?;
+        match (&subquery.kind, &*subquery.query.selects, &*subquery.query.order_by) {
+            (SubqueryKind::Exists, [only], []) => binder.tested.push(only.span),
+            (SubqueryKind::Array, [first, ..], _) => binder.collected.push(first.span),
+            _ => {}
+        }
+        binder.views.levels += depth / DEPTH_PER_LEVEL;
+        let bound = binder.enclosed(&subquery.query, self.relations, self.time)?;
+        binder.views.levels -= depth / DEPTH_PER_LEVEL;
+        self.add_pending((subquery, text, span), bound, operands, first_read)
+    }
+
+    /// The rest of [`Self::subquery_value`]. As a part of that, it would take stack at each level.
+    fn add_pending(
+        &mut self,
+        (subquery, text, span): (&Subquery, String, Span),
+        (Selected { mut rows, relation, order, .. }, parameters): (Selected, Parameters),
+        mut operands: Vec<(Program, String)>,
+        first_read: usize,
+    ) -> Result<Program, SqlError> {
+        let is_grouped = self.group.is_some();
+        if subquery.kind != SubqueryKind::Scalar {
+            rows = self.binder.with_input(rows)?;
+        }
         for slot in parameters.values() {
             self.keep_in_groups(*slot);
         }
@@ -224,30 +250,6 @@ impl Names<'_, '_> {
 }
 
 impl<'a> Binder<'a> {
-    /// Like [`Self::enclosed`], for a subquery at some depth of an expression.
-    fn enclosed_value(
-        &mut self,
-        (Subquery { kind, query, .. }, span, depth): (&'a Subquery, Span, usize),
-        relations: &[Relation],
-        time: Slot,
-    ) -> Result<(Selected, Parameters), SqlError> {
-        match (kind, &*query.selects, &*query.order_by) {
-            (SubqueryKind::Exists, [only], []) => self.tested.push(only.span),
-            (SubqueryKind::Array, [first, ..], _) => {
-                self.check_third_dialect("ARRAY with a query", span)?;
-                self.collected.push(first.span);
-            }
-            _ => {}
-        }
-        self.views.levels += depth / DEPTH_PER_LEVEL;
-        let (mut selected, parameters) = self.enclosed(query, relations, time)?;
-        self.views.levels -= depth / DEPTH_PER_LEVEL;
-        if *kind != SubqueryKind::Scalar {
-            selected.rows = self.with_input(selected.rows)?;
-        }
-        Ok((selected, parameters))
-    }
-
     /// Binds a query that can use the columns of these relations. Its result is a table, unless it lacks
     /// `FROM` and can be [inlined](inline).
     pub(super) fn enclosed(
@@ -267,14 +269,18 @@ impl<'a> Binder<'a> {
         self.calls.resume(calls);
         self.type_tests = tests;
         let parameters = self.enclosing.pop().map_or_default(|it| it.parameters);
-        let mut selected = selected?;
-        if !selected.rows.node.ops.iter().all(|op| matches!(op, Op::Let(..) | Op::Time(_))) {
-            selected.rows = self.with_input(selected.rows)?;
+        Ok((self.unless_inlined(selected?)?, parameters))
+    }
+
+    /// Makes a table of the rows of a subquery, unless it only computes values.
+    fn unless_inlined(&mut self, selected: Selected) -> Result<Selected, SqlError> {
+        let Node { source, ops, .. } = &selected.rows.node;
+        let is_value = |op: &Op| matches!(op, Op::Let(..) | Op::Time(_));
+        if matches!(**source, Source::Nothing) && ops.iter().all(is_value) {
+            return Ok(selected);
         }
-        if !matches!(*selected.rows.node.source, Source::Nothing) {
-            selected.rows = self.weighted(selected.rows);
-        }
-        Ok((selected, parameters))
+        let rows = self.with_input(selected.rows)?;
+        Ok(Selected { rows: self.weighted(rows), ..selected })
     }
 
     /// Joins the subqueries that precede `GROUP BY`, or all of them.

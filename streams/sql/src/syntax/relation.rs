@@ -10,7 +10,7 @@ use crate::ast::{
     Argument, Expr, ExprKind, Join, JoinKind, Name, Relation, RelationKind, TableName,
 };
 use crate::error::SqlError;
-use crate::plan::takes_relations;
+use crate::from_functions::takes_relations;
 
 const JOINS: [(&str, JoinKind); 10] = [
     (",", JoinKind::Cross),
@@ -195,7 +195,7 @@ impl Cursor<'_> {
             let help = "write the topic alone: TUMBLE(orders, _time, INTERVAL '1 minute')";
             return Err(SqlError::new(span, "there is no TABLE before an argument", help));
         }
-        let value = if self.sees("( SELECT") || self.sees("( WITH") {
+        let value = if ["( SELECT", "( WITH", "( VALUES ("].iter().any(|it| self.sees(it)) {
             Expr { kind: ExprKind::Query(self.subquery()?), span }
         } else if self.eat_new("DESCRIPTOR (") {
             let time = self.expr()?;

@@ -131,6 +131,8 @@ fn nested_views_reach_a_limit_before_the_end_of_the_stack() {
         "SELECT DISTINCT id + 1 AS id FROM @ GROUP BY id ORDER BY 1 LIMIT 5".to_owned(),
         "SELECT id FROM @ UNION ALL SELECT id FROM @".to_owned(),
         "SELECT id FROM t WHERE id IN (SELECT id FROM @)".to_owned(),
+        "SELECT id FROM generate_series(1, (SELECT count(*) FROM @)) id".to_owned(),
+        "SELECT generate_series(1, (SELECT count(*) FROM @)) AS id".to_owned(),
         format!("SELECT {deep} AS id FROM t"),
         format!("SELECT v.id FROM @ v {}", joins.join(" ")),
         format!("SELECT id FROM @{}", " INTERSECT ALL SELECT id FROM t".repeat(26)),

@@ -72,8 +72,8 @@ impl Binder<'_> {
             rows = self.weighted(rows);
         }
         rows.node.ops.append(&mut group.before);
-        let own: Slots = group.keys.iter().map(|(_, slot)| *slot).collect();
-        let exposed: Vec<_> = own.into_iter().chain([sets.number]).collect();
+        let exposed: Vec<_> =
+            group.keys.iter().map(|(_, slot)| *slot).chain([sets.number]).collect();
         // Over a stream that does not end, there is no result before the first record.
         let has_total = window.is_none() && (rows.table.is_some() || self.ends);
         let (empty, others): (Vec<_>, Vec<_>) =
@@ -120,8 +120,8 @@ impl Binder<'_> {
         Ok(Rows::of_table(Node { ops, ..Node::new(union, span) }, key, group.time, &origin))
     }
 
-    /// Repeats each row for the chosen sets. Returns a new column for each of `exposed`, whose last one is the
-    /// number of the set.
+    /// Repeats each row for the chosen sets. Returns a new column for each of `exposed`, whose last one is
+    /// the number of the set.
     fn repeat_for_sets(
         &mut self,
         rows: &mut Rows,

@@ -4,12 +4,13 @@
 
 use vltava_schemas::Type;
 
-use super::{PLACES_MAX, Ranking, Selected, expressions, upper_limit};
+use super::{PLACES_MAX, Ranking, Selected, computed_last, expressions, upper_limit};
 use crate::ast::{Expr, ExprKind, OrderBy, Select};
 use crate::error::{Span, SqlError};
 use crate::expr::{Program, children};
 use crate::plan::conditions::Condition;
 use crate::plan::over::{Ordered, Windows, window_calls};
+use crate::plan::row_functions::has_row_call;
 use crate::plan::scope::{Names, conjuncts};
 use crate::plan::tree::weighted::OverFunction;
 use crate::plan::tree::{Slot, SortKey, Source};
@@ -45,6 +46,7 @@ impl Names<'_, '_> {
             && calls.len() == 1
             && select.qualify.is_none()
             && select.distinct.is_none()
+            && !computed_last(select, order_by).any(has_row_call)
             && expressions(select).any(is_limited);
         if is_top || !self.binder.rules.allows_new_constructs {
             return Ok(Windows::default());
@@ -100,7 +102,7 @@ impl<'a> Binder<'a> {
         });
         let passes_rows = select.joins.is_empty()
             && select.group_by.is_empty()
-            && expressions(select).all(|it| window_calls(it.0).is_empty());
+            && expressions(select).all(|it| window_calls(it.0).is_empty() && !has_row_call(it.0));
         let names = names.chain(self.limited.iter().copied().filter(|_| passes_rows)).collect();
         std::mem::replace(&mut self.limited, names)
     }

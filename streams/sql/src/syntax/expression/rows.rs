@@ -1,5 +1,7 @@
 //! Comparisons of rows, which become those of their values: `(a, b) = (1, 2)` is `a = 1 AND b = 2`.
 
+use std::mem::discriminant;
+
 use sqlparser::ast as their;
 use sqlparser::ast::Expr as Their;
 
@@ -74,10 +76,13 @@ fn is_one_of(values: &[Expr], rows: &[Vec<Expr>], span: Span) -> Expr {
     if let [only] = rows {
         return equals(only);
     }
-    // These conditions change no result, but an index can look them up.
-    let columns = values.iter().enumerate().map(|(at, value)| {
-        let list = rows.iter().map(|row| row[at].clone()).collect();
-        ExprKind::In { value: value.clone().into(), list }
+    // These conditions change no result, but an index can look them up. In a list with other kinds of values,
+    // a text in quotes could get another type.
+    let columns = values.iter().enumerate().filter_map(|(at, value)| {
+        let list: Vec<_> = rows.iter().map(|row| row[at].clone()).collect();
+        let is_uniform =
+            list.iter().all(|it| discriminant(&it.kind) == discriminant(&list[0].kind));
+        is_uniform.then(|| ExprKind::In { value: value.clone().into(), list })
     });
     let any = ExprKind::Or(rows.iter().map(equals).collect());
     expr(ExprKind::And(columns.chain([any]).map(expr).collect()))

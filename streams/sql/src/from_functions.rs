@@ -4,7 +4,7 @@ use crate::ast::{self, Name};
 use crate::error::{SqlError, SqlState, closest};
 
 /// Each function, with its use.
-pub(super) const FUNCTIONS: [(&str, &str); 14] = [
+pub(crate) const FUNCTIONS: [(&str, &str); 14] = [
     (
         "table",
         "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'] [, message => 'name'])",
@@ -40,7 +40,7 @@ pub(crate) fn takes_relations(name: &str) -> bool {
 }
 
 /// Rejects a call in an expression if its function exists only in `FROM`.
-pub(super) fn check_scalar(call: &ast::Call) -> Result<(), SqlError> {
+pub(crate) fn check_scalar(call: &ast::Call) -> Result<(), SqlError> {
     let Name { text, span } = &call.name;
     let (function, bound) = text.rsplit_once('_').unwrap_or((text, ""));
     let is_window = |name| ["tumble", "hop", "session"].contains(&name);
