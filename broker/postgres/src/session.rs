@@ -213,7 +213,8 @@ impl Session {
         Ok(())
     }
 
-    async fn parse(&mut self, parse: Parse) -> Result<(), Stop> {
+    async fn parse(&mut self, mut parse: Parse) -> Result<(), Stop> {
+        statement::replace_type_query(&mut parse);
         let name = parse.name.unwrap_or_default();
         let text = Arc::<str>::from(parse.query);
         if name.is_empty() {

@@ -10,7 +10,7 @@ use pgwire::messages::data::{
 };
 use uuid::Uuid;
 use vltava_schemas::calendar::{self, DAY};
-use vltava_sql::{Cell, Column, ColumnType, SqlError, quoted_element, read_cells};
+use vltava_sql::{Cell, Column, ColumnType, Modifier, SqlError, quoted_element, read_cells};
 
 pub(crate) use self::parameters::{arguments, parameter_type};
 use crate::messages::violation;
@@ -24,6 +24,7 @@ mod tests;
 const EPOCH_DAYS: i64 = calendar::days(2000, 1, 1);
 /// The first byte of a binary `jsonb`.
 const JSONB_VERSION: u8 = 1;
+const INT2VECTOR: u32 = 22;
 
 /// Checks the formats for `count` values.
 pub(crate) fn check_formats(formats: &[i16], count: usize) -> Result<(), SqlError> {
@@ -56,7 +57,8 @@ pub(crate) fn row_description(columns: &[Column], formats: &[i16]) -> RowDescrip
         // The name may come from a record, and a zero byte would end it.
         let (name, format) =
             (column.name.replace('\0', "\u{fffd}"), i16::from(is_binary(formats, index)));
-        FieldDescription::new(name, 0, 0, column.ty.oid(), size, -1, format)
+        let oid = if column.modifier == Modifier::Vector { INT2VECTOR } else { column.ty.oid() };
+        FieldDescription::new(name, 0, 0, oid, size, column.modifier.number(), format)
     });
     RowDescription::new(fields.collect())
 }
@@ -68,10 +70,22 @@ pub(crate) fn data_row(
     formats: &[i16],
 ) -> Result<DataRow, SqlError> {
     let mut out = BytesMut::with_capacity(row.len() + 4 * columns.len());
-    read_cells(row, columns, &mut |index, cell| {
-        write_value(cell, is_binary(formats, index), &mut out);
+    read_cells(row, columns, &mut |index, cell| match (cell, is_binary(formats, index)) {
+        (Some(Cell::Array(_, elements)), false) if columns[index].modifier == Modifier::Vector => {
+            write_value(Some(Cell::Text(&vector_text(elements))), false, &mut out);
+        }
+        (_, is_binary) => write_value(cell, is_binary, &mut out),
     })?;
     Ok(DataRow::new(out, columns.len() as i16))
+}
+
+/// The text of an `int2vector` has spaces between its numbers, and no braces.
+fn vector_text(elements: &[Option<Cell<'_>>]) -> String {
+    let numbers = elements.iter().filter_map(|element| match element {
+        Some(Cell::SmallInt(number)) => Some(number.to_string()),
+        _ => None,
+    });
+    numbers.collect::<Vec<_>>().join(" ")
 }
 
 /// Writes a value after its length.

@@ -11,7 +11,7 @@ use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
 use vltava_sql::{
     Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
-    TopicSize, View,
+    TopicSize, View, ViewDefinition,
 };
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
@@ -222,8 +222,12 @@ impl Catalog for Topics {
         self.cluster.view_owning(topic)
     }
 
-    fn setting(&self, name: &str) -> Option<String> {
-        self.settings.get(name).cloned()
+    fn definition(&self, view: &str) -> Option<ViewDefinition> {
+        self.cluster.definition(view)
+    }
+
+    fn settings(&self) -> Arc<BTreeMap<String, String>> {
+        Arc::clone(&self.settings)
     }
 
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {

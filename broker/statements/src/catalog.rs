@@ -17,7 +17,7 @@ use vltava_schemas::wire::SchemaKey;
 use vltava_sql::ast::CreatePipeline;
 use vltava_sql::{
     Catalog, Choices, DatabaseTable, Declaration, FIRST_DIALECT, Sample, SqlError, StatementOrigin,
-    TopicInfo, TopicSize, View,
+    TopicInfo, TopicSize, View, ViewDefinition,
 };
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
@@ -205,6 +205,10 @@ impl Catalog for SqlCatalog {
 
     fn view_owning(&self, topic: &str) -> Option<String> {
         self.access.metadata().view_owning(topic).map(str::to_owned)
+    }
+
+    fn definition(&self, view: &str) -> Option<ViewDefinition> {
+        SqlAccess(&self.access).definition(view)
     }
 
     fn sample(&self, topic: &str) -> Option<Arc<Sample>> {

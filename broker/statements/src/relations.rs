@@ -13,7 +13,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::Statement;
 use vltava_metadata::views::{Dependent, RelationId, View};
 use vltava_sql::ast::{Name, ObjectKind};
-use vltava_sql::{Span, SqlError, SqlState, view_statement};
+use vltava_sql::{Span, SqlError, SqlState, ViewDefinition, view_statement};
 
 use super::SqlAccess;
 use super::rejections::{StatementError, invalid, rejected};
@@ -112,6 +112,31 @@ impl SqlAccess<'_> {
                 format!("not authorized: {} reads something that you may not see", name.text);
             StatementError::Denied(SqlError::new(name.span, message, "ask its owner"))
         })
+    }
+
+    /// The definition of a plain or a materialized view, if `SHOW CREATE` would show it to the caller.
+    pub(super) fn definition(self, name: &str) -> Option<ViewDefinition> {
+        let image = self.node().metadata.image();
+        let name_of = |id: RelationId| image.relation_name(id).map(str::to_owned);
+        if let Some((_, view)) = image.views.named(name) {
+            return self.sees_definition(&image, view).then(|| ViewDefinition {
+                text: view.definition.text.clone(),
+                inputs: view.inputs.values().copied().filter_map(name_of).collect(),
+            });
+        }
+        let metadata = self.metadata();
+        let Statement { text, uses, .. } = &**metadata.visible_statement(name)?;
+        // Its inputs include those of its plain views, which count only if its own text names them too.
+        let is_direct = |input: &String| {
+            !uses.views.values().any(|view| view.inputs.values().any(|it| it == input))
+                || text
+                    .split(|it: char| !it.is_alphanumeric() && !"_-".contains(it))
+                    .any(|it| it == input)
+        };
+        let topics = uses.reads.keys().filter(|it| is_direct(it)).cloned();
+        let views =
+            uses.views.iter().filter(|it| is_direct(it.0)).filter_map(|it| name_of(it.1.id));
+        Some(ViewDefinition { text: text.clone(), inputs: topics.chain(views).collect() })
     }
 
     /// Whether the caller may see the text of a plain view. The rule is that for a statement.

@@ -154,6 +154,8 @@ pub struct MaterializedView {
     pub columns: Vec<Name>,
     /// Whether `CREATE` returns before the view is filled.
     pub with_no_data: bool,
+    /// The query, as it was written.
+    pub query_text: String,
 }
 
 /// `CREATE [OR REPLACE] VIEW name [(columns)] AS query`

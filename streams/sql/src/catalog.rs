@@ -81,9 +81,14 @@ pub trait Catalog {
         None
     }
 
-    /// The value of a setting of the client's connection. The name is in lower case.
-    fn setting(&self, _name: &str) -> Option<String> {
+    /// The definition of a plain or a materialized view, if the author may see it.
+    fn definition(&self, _view: &str) -> Option<ViewDefinition> {
         None
+    }
+
+    /// The settings of the client's connection, by their names in lower case.
+    fn settings(&self) -> Arc<BTreeMap<String, String>> {
+        Arc::default()
     }
 
     /// What the newest records of a topic have; `None` if that is not known. With an envelope, it is about
@@ -156,6 +161,15 @@ pub struct View {
     pub columns: Vec<(String, String)>,
     /// For each name in its text, the current name of the view or the topic that it meant at that time.
     pub inputs: BTreeMap<String, String>,
+}
+
+/// What PostgreSQL's catalog shows of a view.
+#[derive(Clone, Debug)]
+pub struct ViewDefinition {
+    /// The query of a plain view, or the whole statement of a materialized view.
+    pub text: String,
+    /// The current names of the topics and the views that it names.
+    pub inputs: BTreeSet<String>,
 }
 
 /// The names in the records of a topic that has no schema.

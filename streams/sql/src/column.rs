@@ -302,12 +302,47 @@ pub struct Column {
     pub field: String,
     /// Values are not converted to it. The front end must reject one that does not fit.
     pub ty: ColumnType,
+    /// What else is known of its values.
+    pub modifier: Modifier,
+}
+
+/// What a client learns of a column in addition to its type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are SQL's")]
+pub enum Modifier {
+    None,
+    /// Of a `numeric(precision, scale)`.
+    Digits {
+        precision: u32,
+        scale: u32,
+    },
+    /// The array is an `int2vector` of the catalog.
+    Vector,
+}
+
+impl Modifier {
+    /// The modifier of a type that is written with these arguments.
+    pub(crate) fn of(ty: ColumnType, arguments: &[u32]) -> Self {
+        match (ty, arguments) {
+            (ColumnType::Numeric, &[precision]) => Self::Digits { precision, scale: 0 },
+            (ColumnType::Numeric, &[precision, scale]) => Self::Digits { precision, scale },
+            _ => Self::None,
+        }
+    }
+
+    /// Its number in PostgreSQL's catalog and protocol.
+    pub fn number(self) -> i32 {
+        match self {
+            Self::Digits { precision, scale } => ((precision << 16) + scale + 4) as i32,
+            Self::None | Self::Vector => -1,
+        }
+    }
 }
 
 impl Column {
     /// A column that is named like its field.
     pub fn new(name: &str, ty: ColumnType) -> Self {
-        Self { name: name.to_owned(), field: name.to_owned(), ty }
+        Self { name: name.to_owned(), field: name.to_owned(), ty, modifier: Modifier::None }
     }
 }
 

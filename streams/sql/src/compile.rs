@@ -16,7 +16,7 @@ use crate::column::{Argument, ColumnType, Shape};
 use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
 use crate::lower::{Direct, StoreShape, WEIGHTED_SHUFFLE, constant_rows, lower, share};
-use crate::pg_catalog::TableColumns;
+use crate::pg_catalog::Listing;
 use crate::pg_catalog::names::without_schemas;
 use crate::plan::index::{KeyConditions, LookupKeys, key_columns};
 use crate::plan::options::Options;
@@ -80,7 +80,7 @@ pub struct Plan {
     /// See [`CreatePipeline::words`].
     words: String,
     pub(crate) tree: Arc<Tree>,
-    pub(crate) table_columns: Arc<TableColumns>,
+    pub(crate) listing: Arc<Listing>,
 }
 
 /// The topics that a statement writes.
@@ -197,11 +197,11 @@ impl Plan {
         let is_ranked = emit_changes && !query.order_by.is_empty();
         let [limit, offset] = counts.map(|it| it.filter(|_| !is_ranked).map(|(rows, _)| rows));
         let span = bound.tree.uses.views.place(bound.tree.root.span);
-        let table_columns = Arc::new(table_columns::find(&bound.tree, now, catalog)?);
+        let listing = Arc::new(table_columns::find(&bound.tree, now, catalog)?);
         Ok(Self {
             limit,
             offset: offset.unwrap_or(0),
-            table_columns,
+            listing,
             ..Self::new(bound, "query", Some(QUERY_RESULT.to_owned()), span)?
         })
     }
@@ -247,7 +247,7 @@ impl Plan {
             name: name.to_owned(),
             words: String::new(),
             tree: Arc::new(tree),
-            table_columns: Arc::default(),
+            listing: Arc::default(),
         };
         if matches!(*plan.tree.root.source, Source::Nothing) {
             let failed = |failure: Failure| {

@@ -107,7 +107,12 @@ pub enum SqlState {
 impl SqlState {
     /// The SQLSTATE of a failing row. Its reason comes from the header of a record, which has no code.
     pub fn of_failure(reason: &str) -> Self {
-        const CAUSES: [(&str, SqlState); 12] = [
+        const CAUSES: [(&str, SqlState); 17] = [
+            ("there is no relation", SqlState::UndefinedTable),
+            ("there is no type", SqlState::UndefinedObject),
+            ("there is no schema", SqlState::UndefinedObject),
+            ("there is no setting", SqlState::UndefinedObject),
+            ("it is not supported", SqlState::FeatureNotSupported),
             ("division by zero", SqlState::DivisionByZero),
             ("the number is out of range", SqlState::NumericValueOutOfRange),
             ("a number has more than", SqlState::NumericValueOutOfRange),

@@ -57,10 +57,10 @@ pub mod write;
 
 pub use catalog::{
     Catalog, Choices, DIALECT, DatabaseTable, FIRST_DIALECT, SECOND_DIALECT, SECRET_DENIED, Sample,
-    StatementOrigin, TopicInfo, TopicSize, View,
+    StatementOrigin, TopicInfo, TopicSize, View, ViewDefinition,
 };
 pub use cell::{Cell, read_cells};
-pub use column::{Argument, Column, ColumnType, Shape};
+pub use column::{Argument, Column, ColumnType, Modifier, Shape};
 pub use compile::{Fallback, Plan, QUERY_ERRORS, QUERY_RESULT, Writes};
 pub use declaration::Declaration;
 pub use error::{Span, SqlError, SqlState};

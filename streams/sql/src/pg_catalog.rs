@@ -1,21 +1,29 @@
-//! The part of PostgreSQL's catalog that its clients read.
+//! PostgreSQL's catalog.
 //!
 //! Each relation is a declared table over a topic that exists only within a run. So it needs no operator of
-//! its own. Only queries can read it.
+//! its own. Only queries can read it. `relations.txt` has the columns of all relations.
+//!
+//! **Invariant:** rows and functions know the cluster only through a [`Snapshot`], which has nothing that the
+//! user may not see.
 
 pub(crate) mod functions;
+mod identifiers;
+mod information_schema;
 pub(crate) mod names;
+mod rows;
+mod snapshot;
+mod types;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
 
-use serde_json::{Value as Json, json};
-use vltava_protocol::record::partitioner::murmur2;
+use serde_json::{Map, Value as Json};
 
-use crate::ast::ObjectKind;
-use crate::catalog::{Catalog, TopicInfo};
-use crate::column::{Column, ColumnType};
+use crate::catalog::TopicInfo;
+use crate::column::ColumnType;
 use crate::declaration::Declaration;
-use crate::error::{SqlError, SqlState};
+use crate::error::{Span, SqlError, SqlState};
+pub(crate) use snapshot::{Snapshot, Table, tables};
 
 /// The name of the only database, and of the owner of everything in it.
 const DATABASE: &str = "vltava";
@@ -27,129 +35,108 @@ const TOPIC_PREFIX: &str = "__pg_catalog.";
 const OWNER_OID: u32 = 10;
 const CATALOG_OID: u32 = 11;
 const SCHEMA_OID: u32 = 2200;
-const FIRST_TABLE_OID: u32 = 16_384;
+const SCHEMAS: [(u32, &str); 3] =
+    [(CATALOG_OID, "pg_catalog"), (SCHEMA_OID, SCHEMA), (13_000, "information_schema")];
 const UTF8: i64 = 6;
+
+static RELATIONS: LazyLock<Vec<Relation>> = LazyLock::new(|| {
+    let text = include_str!("pg_catalog/relations.txt").replace("\n ", "");
+    text.lines().filter(|it| !it.is_empty() && !it.starts_with('#')).map(Relation::new).collect()
+});
 
 /// A relation of the catalog.
 pub(crate) struct Relation {
-    name: &'static str,
-    /// As in `CREATE TABLE`.
-    columns: &'static str,
-    rows: Rows,
-}
-
-/// How the rows of a relation are computed. Each is an array with the values of all columns.
-enum Rows {
-    Constant(fn() -> Vec<Json>),
-    PerTable(fn(&Table) -> Option<Json>),
-    /// It gets the position of a column, from 1.
-    PerColumn(fn(&Table, usize, &Column) -> Json),
-}
-
-/// A topic or a plain view that the user may describe.
-pub(crate) struct Table {
-    pub(crate) oid: u32,
     pub(crate) name: String,
-    /// For a plain view, this is its name.
-    pub(crate) topic: String,
-    pub(crate) kind: ObjectKind,
+    oid: u32,
+    pub(crate) declaration: Declaration,
+    /// The columns whose types behave differently from those that they are declared with.
+    pub(crate) special_columns: Vec<(String, SpecialType)>,
+    /// The values of the columns that are never NULL, unless a row sets them.
+    defaults: Map<String, Json>,
+    pub(crate) rows: Rows,
 }
 
-/// The tables whose columns a query lists, each with the columns of `SELECT *`.
-pub(crate) type TableColumns = Vec<(Table, Vec<Column>)>;
+/// A type that only the catalog has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SpecialType {
+    /// `int2vector` or `oidvector`: an array whose subscripts start at 0.
+    Vector,
+    /// `regproc`: the name of a function, or `-`, which equals 0.
+    Function,
+}
 
-static RELATIONS: [Relation; 9] = [
-    Relation {
-        name: "pg_database",
-        columns: "oid bigint, datname text, datdba bigint, encoding integer, datlocprovider text, \
-            datcollate text, datctype text, daticulocale text, datacl jsonb",
-        rows: Rows::Constant(|| {
-            vec![json!([1, DATABASE, OWNER_OID, UTF8, "c", "C", "C", null, null])]
-        }),
-    },
-    Relation {
-        name: "pg_namespace",
-        columns: "oid bigint, nspname text, nspowner bigint",
-        rows: Rows::Constant(|| {
-            vec![
-                json!([CATALOG_OID, "pg_catalog", OWNER_OID]),
-                json!([SCHEMA_OID, SCHEMA, OWNER_OID]),
-            ]
-        }),
-    },
-    Relation {
-        name: "pg_type",
-        columns: "oid bigint, typname text, typnamespace bigint, typtype text, typdelim text, \
-            typarray bigint, typinput text",
-        rows: Rows::Constant(|| {
-            let rows = |ty: ColumnType| {
-                let (name, array) = (ty.internal_name(), ty.array().oid());
-                [
-                    json!([ty.oid(), name, CATALOG_OID, "b", ",", array, format!("{name}_in")]),
-                    json!([array, format!("_{name}"), CATALOG_OID, "b", ",", 0, "array_in"]),
-                ]
-            };
-            ColumnType::scalars().flat_map(rows).collect()
-        }),
-    },
-    Relation {
-        name: "pg_class",
-        columns: "oid bigint, relname text, relnamespace bigint, relowner bigint, relam bigint, \
-            relkind text, relpersistence text",
-        rows: Rows::PerTable(|table| {
-            let kind = match table.kind {
-                ObjectKind::Table => "r",
-                ObjectKind::View => "v",
-                ObjectKind::MaterializedView => "m",
-            };
-            Some(json!([table.oid, table.name, SCHEMA_OID, OWNER_OID, 0, kind, "p"]))
-        }),
-    },
-    Relation {
-        name: "pg_attribute",
-        columns: "attrelid bigint, attname text, atttypid bigint, attnum smallint, atttypmod integer, \
-            attnotnull boolean, attisdropped boolean",
-        rows: Rows::PerColumn(|table, position, column| {
-            json!([table.oid, column.name, column.ty.oid(), position, -1, false, false])
-        }),
-    },
-    Relation { name: "pg_am", columns: "oid bigint, amname text", rows: Rows::Constant(Vec::new) },
-    Relation {
-        name: "pg_extension",
-        columns: "extname text, extversion text",
-        rows: Rows::Constant(Vec::new),
-    },
-    Relation {
-        name: "information_schema.tables",
-        columns: "table_catalog text, table_schema text, table_name text, table_type text",
-        rows: Rows::PerTable(|table| {
-            let kind = match table.kind {
-                ObjectKind::Table => "BASE TABLE",
-                ObjectKind::View => "VIEW",
-                // The standard has none, so PostgreSQL does not list them here either.
-                ObjectKind::MaterializedView => return None,
-            };
-            Some(json!([DATABASE, SCHEMA, table.name, kind]))
-        }),
-    },
-    Relation {
-        name: "information_schema.columns",
-        columns: "table_catalog text, table_schema text, table_name text, column_name text, \
-            ordinal_position integer, is_nullable text, data_type text, udt_name text",
-        rows: Rows::PerColumn(|table, position, column| {
-            let (ty, own) = (column.ty, column.ty.internal_name());
-            let (name, own) = match ty {
-                ColumnType::Array(_) => ("ARRAY", format!("_{own}")),
-                _ => (ty.name(), own.to_owned()),
-            };
-            json!([DATABASE, SCHEMA, table.name, column.name, position, "YES", name, own])
-        }),
-    },
-];
+/// How the rows of a relation are computed. Each is an object with the columns that differ from their
+/// defaults.
+#[derive(Clone, Copy)]
+pub(crate) enum Rows {
+    /// It lists a kind of object that does not exist here.
+    Empty,
+    Global(fn(&Snapshot) -> Vec<Json>),
+    PerTable(PerTable),
+}
+
+/// Rows that each describe one table or its index.
+#[derive(Clone, Copy)]
+pub(crate) struct PerTable {
+    /// The columns with the OID and with the name of that table or index. Either may be empty.
+    pub(crate) identity: [&'static str; 2],
+    pub(crate) needs: Needs,
+    rows: fn(&Snapshot, &Table) -> Vec<Json>,
+}
+
+/// What must be known of a table to compute its rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    Nothing,
+    /// Its columns, if it has a primary key.
+    Key,
+    Columns,
+}
+
+/// What a query gets from the catalog.
+#[derive(Default)]
+pub(crate) struct Listing {
+    pub(crate) snapshot: Arc<Snapshot>,
+    /// For each relation, the positions of the tables whose rows the query may need.
+    pub(crate) chosen: BTreeMap<&'static str, Vec<usize>>,
+}
 
 impl Relation {
     /// The properties of each relation's topic.
     pub(crate) const TOPIC: TopicInfo = TopicInfo { partitions: 1, is_table: true };
+
+    /// Reads an entry of `relations.txt`.
+    fn new(entry: &str) -> Self {
+        let mut words = entry.split_whitespace();
+        let name = words.next().expect("the line is not empty");
+        let oid = words.next().and_then(|it| it.parse().ok()).expect("an OID follows the name");
+        let mut declaration = Declaration::plain(&format!("{TOPIC_PREFIX}{name}"));
+        let (mut special_columns, mut defaults) = (Vec::new(), Map::new());
+        for word in words {
+            let (column, written) = word.split_once(':').expect("each column has a type");
+            let own = written.trim_end_matches('!');
+            let ty = types::column_type(own).expect("each type is known");
+            declaration.columns.push((column.to_owned(), ty.written(Span::default())));
+            let special = match own {
+                "int2vector" | "oidvector" => Some(SpecialType::Vector),
+                "regproc" => Some(SpecialType::Function),
+                _ => None,
+            };
+            special_columns.extend(special.map(|it| (column.to_owned(), it)));
+            if own != written {
+                let default = match ty {
+                    ColumnType::Boolean => false.into(),
+                    ColumnType::Text => if special.is_some() { "-" } else { "" }.into(),
+                    ColumnType::Array(_) => Json::Array(Vec::new()),
+                    _ => 0.into(),
+                };
+                defaults.insert(column.to_owned(), default);
+            }
+        }
+        let rows = name.strip_prefix("information_schema.");
+        let rows = rows.map_or_else(|| rows::of(name), information_schema::rows_of);
+        Self { name: name.to_owned(), oid, declaration, special_columns, defaults, rows }
+    }
 
     pub(crate) fn named(name: &str) -> Option<&'static Self> {
         RELATIONS.iter().find(|it| it.name.eq_ignore_ascii_case(name))
@@ -159,37 +146,36 @@ impl Relation {
         Self::named(topic.strip_prefix(TOPIC_PREFIX)?)
     }
 
-    pub(crate) fn declaration(&self) -> Declaration {
-        let Self { name, columns, .. } = self;
-        let text = format!("CREATE TABLE {name} ({columns}) WITH (topic = '{TOPIC_PREFIX}{name}')");
-        Declaration::parse(&text).expect("the declarations of the catalog are valid")
-    }
-
-    pub(crate) fn lists_columns(&self) -> bool {
-        matches!(self.rows, Rows::PerColumn(_))
-    }
-
     /// Its rows as JSON objects.
-    pub(crate) fn rows(
-        &self,
-        catalog: &dyn Catalog,
-        listed: &TableColumns,
-    ) -> impl Iterator<Item = String> {
-        let rows: Box<dyn Iterator<Item = Json> + '_> = match self.rows {
-            Rows::Constant(rows) => Box::new(rows().into_iter()),
-            Rows::PerTable(row) => {
-                Box::new(tables(catalog).into_iter().filter_map(move |it| row(&it)))
+    pub(crate) fn rows<'l>(&'l self, listing: &'l Listing) -> impl Iterator<Item = String> {
+        let snapshot = &*listing.snapshot;
+        let rows: Box<dyn Iterator<Item = Json> + 'l> = match self.rows {
+            Rows::Empty => Box::new(std::iter::empty()),
+            Rows::Global(rows) => Box::new(rows(snapshot).into_iter()),
+            Rows::PerTable(PerTable { rows, .. }) => {
+                let chosen = listing.chosen.get(self.name.as_str()).into_iter().flatten();
+                Box::new(chosen.flat_map(move |at| rows(snapshot, &snapshot.tables[*at])))
             }
-            Rows::PerColumn(row) => Box::new(listed.iter().flat_map(move |(table, columns)| {
-                columns.iter().enumerate().map(move |(at, column)| row(table, at + 1, column))
-            })),
         };
-        let columns = self.declaration().columns;
-        rows.map(move |row| {
-            let fields: BTreeMap<_, _> =
-                columns.iter().enumerate().map(|(at, (name, _))| (name, &row[at])).collect();
-            json!(fields).to_string()
+        rows.map(|row| {
+            let mut fields = self.defaults.clone();
+            let Json::Object(own) = row else { unreachable!("each row is an object") };
+            debug_assert!(
+                own.keys().all(|key| self.declaration.columns.iter().any(|it| it.0 == *key))
+            );
+            fields.extend(own);
+            Json::Object(fields).to_string()
         })
+    }
+}
+
+impl Rows {
+    fn per_table(
+        identity: [&'static str; 2],
+        needs: Needs,
+        rows: fn(&Snapshot, &Table) -> Vec<Json>,
+    ) -> Self {
+        Self::PerTable(PerTable { identity, needs, rows })
     }
 }
 
@@ -204,29 +190,4 @@ pub(crate) fn unsupported(error: SqlError) -> SqlError {
     let help = "only a part of PostgreSQL's catalog is supported: SHOW TOPICS lists the topics, and \
         DESCRIBE name shows the columns of one";
     SqlError { help: help.to_owned(), ..error }.with_state(SqlState::FeatureNotSupported)
-}
-
-/// The visible topics and plain views, without the topics for the errors of materialized views.
-pub(crate) fn tables(catalog: &dyn Catalog) -> Vec<Table> {
-    let mut tables = Vec::new();
-    let mut oids = BTreeSet::new();
-    let mut spare_oid: u32 = 3 << 29;
-    let topics =
-        catalog.topic_names().into_iter().filter_map(|topic| match catalog.view_owning(&topic) {
-            Some(view) => (view == topic).then_some((topic, ObjectKind::MaterializedView)),
-            None => Some((topic, ObjectKind::Table)),
-        });
-    let views = catalog.view_names().into_iter().map(|name| (name, ObjectKind::View));
-    for (topic, kind) in topics.chain(views) {
-        // A hash of the name is the same on all nodes, and stays when other topics are created.
-        let mut oid = FIRST_TABLE_OID + murmur2(topic.as_bytes()).unsigned_abs() / 2;
-        if !oids.insert(oid) {
-            oid = spare_oid;
-            spare_oid += 1;
-        }
-        let text = catalog.declaration_text(&topic).unwrap_or_default();
-        let name = Declaration::name_in(&text).unwrap_or(&topic).to_owned();
-        tables.push(Table { oid, name, topic, kind });
-    }
-    tables
 }

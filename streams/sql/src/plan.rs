@@ -177,7 +177,7 @@ fn bind_query_with<'a>(
     (catalog, views): (&'a dyn Catalog, &'a ParsedViews),
     purpose: Purpose<'a>,
 ) -> Result<(Bound, Signature), SqlError> {
-    let rules = Rules::of_query(catalog);
+    let rules = pg_catalog::rules_of_query(query, catalog);
     let new = |options, purpose| Binder {
         purpose,
         ends,

@@ -112,6 +112,11 @@ impl Rules {
         }
     }
 
+    /// The rules of a query that reads PostgreSQL's catalog, whatever the dialect of the cluster is.
+    pub(crate) fn of_catalog() -> Self {
+        Self::of(3, 3)
+    }
+
     /// Whether a table is read and written as a declaration says. Earlier dialects ignore a derived one, so
     /// their results do not change when the writer of the table moves to dialect 3.
     pub(crate) fn applies(self, table: &Declaration) -> bool {

@@ -233,7 +233,7 @@ impl Run {
                 run.push_rows(source, std::iter::once("{}".to_owned()))?;
             }
             if let Some(relation) = Relation::of_topic(&input.topic) {
-                run.push_rows(source, relation.rows(catalog, &plan.table_columns))?;
+                run.push_rows(source, relation.rows(&plan.listing))?;
             }
         }
         Ok(run)

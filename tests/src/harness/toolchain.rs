@@ -38,7 +38,8 @@ pub fn browser() -> Tested<(&'static str, PathBuf)> {
     Ok((chromium().ok_or("chromium is not installed")?, python_with("browser")?))
 }
 
-fn python_with(clients: &str) -> Tested<PathBuf> {
+/// A Python interpreter with the `requirements.txt` of this directory in `tests/clients`.
+pub fn python_with(clients: &str) -> Tested<PathBuf> {
     let requirements = paths::tests_crate().join("clients").join(clients).join("requirements.txt");
     let root = paths::target()?.join("test-tools").join(clients);
     let interpreter = root.join("bin/python");

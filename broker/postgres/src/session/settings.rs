@@ -47,6 +47,7 @@ const SETTINGS: &[(&str, &str, Accepts)] = &[
     ("client_min_messages", "notice", Accepts::OneOf(&["log", "notice", "warning", "error"])),
     // The order applies only to dates that are not in ISO 8601, and those are rejected.
     ("DateStyle", "ISO, MDY", Accepts::Only(&["iso", "iso,mdy", "iso, dmy", "iso, ymd"])),
+    ("default_table_access_method", "heap", FIXED),
     ("default_transaction_deferrable", "off", Accepts::Boolean),
     ("default_transaction_isolation", "read committed", ISOLATION),
     ("default_transaction_read_only", "off", Accepts::Boolean),
@@ -61,6 +62,7 @@ const SETTINGS: &[(&str, &str, Accepts)] = &[
     // No statement waits for a lock.
     ("lock_timeout", "0", Accepts::Time),
     ("max_identifier_length", "249", FIXED),
+    ("max_index_keys", "32", FIXED),
     ("role", "none", FIXED),
     ("search_path", "\"$user\", public", Accepts::Schemas),
     ("server_encoding", "UTF8", FIXED),
@@ -290,9 +292,8 @@ impl Accepts {
 /// The columns of `SHOW name` or `SHOW ALL`.
 pub(super) fn columns(name: Option<&str>) -> Vec<Column> {
     let column = |name: &str, field: &str| Column {
-        name: name.to_owned(),
         field: field.to_owned(),
-        ty: ColumnType::Text,
+        ..Column::new(name, ColumnType::Text)
     };
     match name {
         Some(name) => vec![column(find(name).map_or(cut(name), |it| it.0), "setting")],

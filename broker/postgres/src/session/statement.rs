@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use pgwire::messages::data::RowDescription;
+use pgwire::messages::extendedquery::Parse;
 use vltava_base::resources::Reservation;
 use vltava_query::Prepared;
 use vltava_sql::ast::{SessionStatement, Statement};
@@ -163,6 +164,21 @@ impl Session {
         let Some(columns) = self.columns(parsed) else { return Ok(None) };
         values::check_formats(formats, columns.len())?;
         Ok(Some(values::row_description(&columns, formats)))
+    }
+}
+
+/// Replaces the recursive query with which asyncpg looks up the types of arrays. No type here has more than
+/// one level, so it needs no recursion.
+pub(super) fn replace_type_query(parse: &mut Parse) {
+    // asyncpg can send `oid[]` without looking it up first.
+    const OID_ARRAY: u32 = 1028;
+    if parse.query.starts_with("WITH RECURSIVE typeinfo_tree(") {
+        parse.type_oids = vec![OID_ARRAY];
+        "SELECT oid, 'pg_catalog' AS ns, typname AS name, typtype AS kind, NULL AS basetype, \
+            nullif(typelem, 0) AS elemtype, typdelim AS elemdelim, typelem::regtype AS elemtype_name, \
+            NULL AS range_subtype, NULL AS attrtypoids, NULL AS attrnames \
+         FROM pg_catalog.pg_type WHERE oid = ANY($1)"
+            .clone_into(&mut parse.query);
     }
 }
 

@@ -175,7 +175,7 @@ impl<'a> Binder<'a> {
         } else if let Some(found) = catalog_relation(written, self.catalog)? {
             let name = written.text.rsplit('.').next().unwrap_or(&written.text);
             self.qualified.insert(format!("pg_catalog.{name}"));
-            (name.to_owned(), Some(found.declaration()))
+            (name.to_owned(), Some(found.declaration.clone()))
         } else {
             let name = without_schema(written, self.catalog)?.text;
             let table = self.declaration(&name, reading, written)?;
@@ -201,7 +201,7 @@ impl<'a> Binder<'a> {
                 ));
             }
             self.apply_declaration(&table, &mut joined.rows, &mut joined.relations[0])?;
-            self.note_table_slot(&table.topic, &joined.relations[0]);
+            self.note_catalog_relation(&table.topic, &joined.relations[0]);
             self.apply_index(&mut joined.rows.node, &joined.relations[0])?;
         }
         joined.relations[0].alias = Some(name);

@@ -132,7 +132,7 @@ impl Names<'_, '_> {
     /// The parts of a condition that compares a column with constants by `=`, `IN` or `= ANY`.
     pub(super) fn one_of(&mut self, condition: &Expr) -> Result<Option<Arc<OneOf>>, SqlError> {
         let has_index = self.binder.columns.iter().any(|it| it.index.is_some());
-        if self.group.is_some() || !has_index && self.binder.uses.table_slots.is_empty() {
+        if self.group.is_some() || !has_index {
             return Ok(None);
         }
         let (column, list, is_array): (&Expr, &[Expr], _) = match &condition.kind {
@@ -191,7 +191,7 @@ impl KeyConditions {
     }
 
     /// The condition among the steps of a scan on a column that is a whole key.
-    pub(super) fn on_column(ops: &[Op], column: Slot) -> Option<Self> {
+    fn on_column(ops: &[Op], column: Slot) -> Option<Self> {
         Some(Self {
             columns: vec![condition_on(ops, column)?],
             is_whole_key: true,

@@ -128,10 +128,12 @@ impl<'c> Inference<'c> {
                 return self.common(results.collect());
             }
             ExprKind::Call(call) => return self.call(call),
-            ExprKind::Cast { to, .. } => match ColumnType::named(to).unwrap_or(Jsonb) {
-                ty if self.is_certain() => ty,
-                ty => return Shape::of_type(ty),
-            },
+            ExprKind::Cast { to, .. } => {
+                match ColumnType::named(to).or_else(|| functions::cast_type(to)).unwrap_or(Jsonb) {
+                    ty if self.is_certain() => ty,
+                    ty => return Shape::of_type(ty),
+                }
+            }
             ExprKind::Binary(left, operator, right) if self.is_certain() => {
                 return self.binary(left, *operator, right);
             }

@@ -267,7 +267,7 @@ impl Binder<'_> {
             let own = field.split(SUFFIX).next().unwrap_or_default();
             let name = unnamed.filter(|it| !it.eq_ignore_ascii_case(own)).unwrap_or(own).to_owned();
             let ty = self.shape(*slot, Basis::Sampled).column_type();
-            signature.columns.push(Column { name, field, ty });
+            signature.columns.push(Column { name, field, ty, modifier: self.modifier(*slot, ty) });
         }
         if let Purpose::Describe(inferred) = &self.purpose {
             let types = inferred.parameters.iter().map(|ty| ty.unwrap_or(ColumnType::Text));
@@ -361,17 +361,19 @@ impl Signature {
     /// Adds a column that the caller computes.
     pub fn add_column(&mut self, name: &str, ty: ColumnType) {
         let field = unique_field(name, self.columns.len());
-        self.columns.push(Column { name: name.to_owned(), field, ty });
+        self.columns.push(Column { field, ..Column::new(name, ty) });
     }
 }
 
 /// The name that PostgreSQL gives to a column without `AS`.
 fn label(expr: &Expr) -> &str {
     match (column_name(expr), &expr.kind) {
-        (Some("like" | "ilike" | "similar_to" | "any_equal"), ExprKind::Call(_)) => "?column?",
+        (Some("like" | "ilike" | "similar_to" | "any_equal" | "int8and"), ExprKind::Call(_)) => {
+            "?column?"
+        }
         (Some(name), _) => name,
         (None, ExprKind::Cast { to, .. }) => {
-            ColumnType::named(to).map_or("?column?", ColumnType::internal_name)
+            ColumnType::named(to).map_or(&to.name.text, |ty| ty.internal_name())
         }
         (None, ExprKind::Case { otherwise, .. }) => {
             otherwise.as_deref().and_then(column_name).unwrap_or("case")

@@ -107,7 +107,7 @@ impl Binder<'_> {
     }
 
     /// As in PostgreSQL, only the result of a cast has a precision and a scale, and a union of equal ones.
-    fn precision(&self, slot: Slot) -> Vec<u32> {
+    pub(super) fn precision(&self, slot: Slot) -> Vec<u32> {
         let column = &self.columns[slot];
         let parts = column.parts.iter().map(|part| self.precision(*part));
         let common = parts.reduce(|one, other| if one == other { one } else { Vec::new() });

@@ -383,7 +383,7 @@ impl Projection {
             _ => names.slot(expr, &mut self.ops)?,
         };
         let name = if let Some(alias) = alias {
-            alias.text.clone()
+            names.binder.alias_of_column(alias)
         } else {
             let plain = names.column_name(expr).unwrap_or_else(|| "column".to_owned());
             let numbered = (2..=self.items.len() + 1).map(|number| format!("{plain}_{number}"));

@@ -248,6 +248,9 @@ impl Names<'_, '_> {
         if !self.binder.rules.has_typed_values {
             return Ok(Cow::Borrowed(expr));
         }
+        if let Some(other) = self.without_special_types(expr) {
+            return Ok(Cow::Owned(other));
+        }
         self.infer(Basis::Certain).with_casts(expr)
     }
 
@@ -353,6 +356,9 @@ impl Context for Names<'_, '_> {
             ExprKind::Parameter(number) => {
                 let ty = self.binder.purpose.parameter_type(*number)?;
                 Some(if basis == Basis::Certain { Shape::Scalar(ty) } else { Shape::of_type(ty) })
+            }
+            ExprKind::Path(path) if self.session_keyword(path).is_some() => {
+                Some(Shape::Scalar(ColumnType::Text))
             }
             ExprKind::Path(path) => Some(self.shape_of_path(path, basis)),
             ExprKind::Subquery(_) => {

@@ -1,110 +1,220 @@
-//! Finds the columns that `pg_attribute` and `information_schema.columns` list, by describing `SELECT *`.
+//! Chooses the tables that the relations of the catalog list for a query, and finds their columns.
+//!
+//! The columns of an undeclared table need a sample, and a cluster may have thousands of tables. So a table
+//! is left out if the conditions on its name or its OID reject it, or those on a relation that it is joined
+//! with by that OID.
+//!
+//! **Invariant:** leaving a table out never changes the result.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use vltava_streams::Timestamp;
 
-use super::index::KeyConditions;
+use super::bind_query;
 use super::prepared::{Inferred, Purpose};
-use super::tree::{Node, Source, Tree};
-use super::{Binder, Relation, bind_query};
+use super::tree::weighted::{TableJoinKind, Weighted};
+use super::tree::{Member, Node, Op, Slot, Slots, Source, Tree};
 use crate::ast::{ObjectKind, Statement};
 use crate::catalog::Catalog;
 use crate::column::Column;
 use crate::error::{SqlError, SqlState};
-use crate::pg_catalog::{self, TableColumns};
+use crate::pg_catalog::{Listing, Needs, PerTable, Relation, Rows, Snapshot, Table};
+use crate::rules::Rules;
 use crate::syntax::parse;
-use crate::value::with_arena;
+use crate::value::{Value, with_arena};
 
-/// Each table may need its schemas and a sample.
-const TABLES_MAX: usize = 100;
-const COLUMNS_MAX: usize = 10_000;
-/// A column counts once more for each such part of its name.
-const NAME_BYTES: usize = 256;
-const HELP: &str = "choose tables with = or IN on table_name, or on attrelid in pg_attribute";
+/// The most columns that a query lists. A column counts once more for each such part of its name.
+const COLUMNS_MAX: usize = 100_000;
+const NAME_BYTES: usize = 64;
+/// The tables whose conditions are tested in one arena, which has a limit on its work.
+const TABLES_PER_ARENA: usize = 32;
+const HELP: &str = "choose tables by table_name, or by relname in a join with pg_class";
 
-impl Binder<'_> {
-    /// Notes the column that identifies a table, if the relation lists columns.
-    pub(super) fn note_table_slot(&mut self, topic: &str, relation: &Relation) {
-        if lists_columns(topic) {
-            let mut items = relation.items.iter();
-            let found = items.find(|it| matches!(it.0.as_deref(), Some("table_name" | "attrelid")));
-            self.uses.table_slots.extend(found.map(|it| it.1));
-        }
-    }
+/// A scan of a relation whose rows each describe one table.
+struct Scan<'t> {
+    node: &'t Node,
+    relation: &'static Relation,
+    needs: Needs,
+    /// The fields with the OID and with the name of that table.
+    identity: [Option<Slot>; 2],
+    /// The positions of the tables that can pass its conditions.
+    passing: BTreeSet<usize>,
 }
 
-fn lists_columns(topic: &str) -> bool {
-    pg_catalog::Relation::of_topic(topic).is_some_and(pg_catalog::Relation::lists_columns)
-}
-
-/// The columns of all tables that the user may read, and that can pass the conditions of a query.
 pub(crate) fn find(
     tree: &Tree,
     now: Timestamp,
     catalog: &dyn Catalog,
-) -> Result<TableColumns, SqlError> {
-    let mut scans = tree.root.all();
-    scans.retain(|it| matches!(&*it.source, Source::Scan { topic, .. } if lists_columns(topic)));
-    let Some(span) = scans.first().map(|it| tree.uses.views.place(it.span)) else {
-        return Ok(Vec::new());
-    };
-    let mut tables = pg_catalog::tables(catalog);
-    if let Some(chosen) = chosen_tables(tree, &scans) {
-        tables.retain(|it| {
-            chosen.contains(it.name.as_bytes()) || chosen.contains(it.oid.to_string().as_bytes())
-        });
-    }
-    tables.retain(|it| catalog.may_read(&it.topic));
-    let too_many = || {
-        let message =
-            format!("a query can list at most {COLUMNS_MAX} columns of {TABLES_MAX} tables");
-        SqlError::new(span, message, HELP).with_state(SqlState::ProgramLimitExceeded)
-    };
-    if tables.len() > TABLES_MAX {
-        return Err(too_many());
-    }
-    let mut found = Vec::new();
+) -> Result<Listing, SqlError> {
+    let Some(snapshot) = &tree.uses.catalog else { return Ok(Listing::default()) };
+    let mut listing = Listing { snapshot: Arc::clone(snapshot), ..Listing::default() };
+    let nodes = tree.root.all();
+    let scans: Vec<_> = nodes.iter().filter_map(|node| Scan::new(node, tree, snapshot)).collect();
     let mut columns_left = COLUMNS_MAX;
-    for table in tables {
-        let described = describe(&table.topic, tree, now, catalog);
-        // The user may read a view only with the permissions on its inputs.
-        let is_denied = |error: &SqlError| error.state == SqlState::InsufficientPrivilege;
-        if table.kind == ObjectKind::View && described.as_ref().is_err_and(is_denied) {
-            continue;
+    for scan in &scans {
+        let span = tree.uses.views.place(scan.node.span);
+        let mut chosen = scan.passing.clone();
+        for partners in nodes.iter().flat_map(|node| scan.partners(node, &scans)) {
+            chosen.retain(|at| partners.iter().any(|it| it.passing.contains(at)));
         }
-        let columns = described.map_err(|error| {
-            let message = format!("cannot list the columns of {}: {}", table.name, error.message);
-            SqlError::new(span, message, HELP).with_state(error.state)
-        })?;
-        let count: usize = columns.iter().map(|it| 1 + it.field.len() / NAME_BYTES).sum();
-        columns_left = columns_left.checked_sub(count).ok_or_else(too_many)?;
-        found.push((table, columns));
+        if scan.needs == Needs::Key {
+            chosen.retain(|at| !snapshot.tables[*at].key().is_empty());
+        }
+        let described = chosen.iter().map(|at| &snapshot.tables[*at]);
+        for table in described.filter(|it| scan.needs != Needs::Nothing && it.is_readable) {
+            if table.columns.get().is_some() {
+                continue;
+            }
+            let columns = columns_of(table, tree, now, catalog).map_err(|error| {
+                let message =
+                    format!("cannot list the columns of {}: {}", table.name, error.message);
+                SqlError::new(span, message, HELP).with_state(error.state)
+            })?;
+            let count: usize = columns.iter().map(|it| 1 + it.field.len() / NAME_BYTES).sum();
+            columns_left = columns_left.checked_sub(count).ok_or_else(|| {
+                SqlError::new(span, format!("a query can list at most {COLUMNS_MAX} columns"), HELP)
+                    .with_state(SqlState::ProgramLimitExceeded)
+            })?;
+            table.columns.get_or_init(|| columns);
+        }
+        let all = listing.chosen.entry(&scan.relation.name).or_default();
+        chosen.extend(all.iter().copied());
+        *all = chosen.into_iter().collect();
     }
-    Ok(found)
+    Ok(listing)
 }
 
-/// The names and OIDs in the conditions on these scans. `None` if one of them needs all tables.
-fn chosen_tables(tree: &Tree, scans: &[&Node]) -> Option<BTreeSet<Bytes>> {
-    let mut chosen = BTreeSet::new();
-    for scan in scans {
-        let mut slots = tree.uses.table_slots.iter();
-        let condition = slots.find_map(|slot| KeyConditions::on_column(&scan.ops, *slot))?;
-        chosen.extend(with_arena(|arena| condition.keys(&[], arena)).ok()?.exact);
+impl<'t> Scan<'t> {
+    fn new(node: &'t Node, tree: &Tree, snapshot: &Snapshot) -> Option<Self> {
+        let Source::Scan { topic, record, .. } = &*node.source else { return None };
+        let relation = Relation::of_topic(topic)?;
+        let Rows::PerTable(PerTable { identity, needs, .. }) = relation.rows else { return None };
+        let identity = identity.map(|name| {
+            let mut members = tree.columns[*record].members.iter();
+            members.find(|it| matches!(&it.0, Member::Field(own) if own == name)).map(|it| it.1)
+        });
+        let mut scan = Self { node, relation, needs, identity, passing: BTreeSet::new() };
+        let steps = scan.steps();
+        let has_condition = steps.iter().any(|op| matches!(op, Op::Filter(_)));
+        for (chunk, tables) in snapshot.tables.chunks(TABLES_PER_ARENA).enumerate() {
+            let passes = if has_condition {
+                scan.test(&steps, tables, tree)
+            } else {
+                vec![true; tables.len()]
+            };
+            let positions = (chunk * TABLES_PER_ARENA..).zip(passes);
+            scan.passing.extend(positions.filter(|it| it.1).map(|it| it.0));
+        }
+        Some(scan)
     }
-    Some(chosen)
+
+    /// Its steps that depend only on the identity of a table.
+    fn steps(&self) -> Vec<&'t Op> {
+        let mut known: Slots = self.identity.into_iter().flatten().collect();
+        let steps = self.node.ops.iter().filter(|op| {
+            let (Op::Let(_, program) | Op::Filter(program)) = op else { return false };
+            let is_known = program.slots().all(|slot| known.contains(&slot));
+            if let (Op::Let(slot, _), true) = (op, is_known) {
+                known.insert(*slot);
+            }
+            is_known
+        });
+        steps.collect()
+    }
+
+    /// Whether each table or its index can pass these steps. A step that fails rejects nothing.
+    fn test(&self, steps: &[&Op], tables: &[Table], tree: &Tree) -> Vec<bool> {
+        with_arena(|arena| {
+            let slots = arena.slots(tree.columns.len());
+            let mut passes = |oid: u32, name: &str| {
+                let values = [Value::integer(oid.into()), Value::Text(arena.text(name))];
+                for (slot, value) in self.identity.iter().zip(values) {
+                    slot.iter().for_each(|slot| slots[*slot] = value);
+                }
+                let result = steps.iter().find_map(|op| match op {
+                    Op::Let(slot, program) => {
+                        program.assign(*slot, slots, arena).err().map(|_| true)
+                    }
+                    Op::Filter(program) => match program.is_true(slots, arena) {
+                        Ok(true) => None,
+                        other => Some(other.is_err()),
+                    },
+                    _ => None,
+                });
+                result.unwrap_or(true)
+            };
+            tables
+                .iter()
+                .map(|it| passes(it.oid, &it.name) || passes(it.key_oid, &it.key_name()))
+                .collect()
+        })
+    }
+
+    /// The column with the OID, which is the cast of that field.
+    fn oid_column(&self) -> Option<Slot> {
+        let field = self.identity[0]?;
+        self.node.ops.iter().find_map(|op| match op {
+            Op::Let(slot, program) if program.slots().eq([field]) => Some(*slot),
+            _ => None,
+        })
+    }
+
+    /// For each equality with its OID in a join that drops its unmatched rows: the scans with the other OID.
+    fn partners<'s>(&self, node: &Node, scans: &'s [Self]) -> Vec<Vec<&'s Self>> {
+        let Source::Weighted(Weighted::Join(join)) = &*node.source else { return Vec::new() };
+        let sides = match join.kind {
+            TableJoinKind::Inner => 0..2,
+            TableJoinKind::Left | TableJoinKind::Mark(_) => 1..2,
+            TableJoinKind::Full => 0..0,
+        };
+        let mut found = Vec::new();
+        for side in sides.filter(|side| self.is_only_joined_in(&join.inputs[*side])) {
+            let pairs = join.keys[side].slots.iter().zip(&join.keys[1 - side].slots);
+            for ((own, other), matches_null) in pairs.zip(&join.matches_null) {
+                if Some(*own) == self.oid_column() && !matches_null {
+                    found.push(scans.iter().filter(|it| it.oid_column() == Some(*other)).collect());
+                }
+            }
+        }
+        found.retain(|partners: &Vec<_>| !partners.is_empty());
+        found
+    }
+
+    /// Whether its rows reach a node only through joins, so that no row of a table affects those of another.
+    fn is_only_joined_in(&self, node: &Node) -> bool {
+        match &*node.source {
+            Source::Weighted(Weighted::Source(rows)) => {
+                std::ptr::eq(&raw const rows.input, self.node)
+            }
+            Source::Weighted(Weighted::Join(join)) => {
+                join.inputs.iter().any(|input| self.is_only_joined_in(input))
+            }
+            _ => false,
+        }
+    }
 }
 
-fn describe(
-    topic: &str,
+/// The columns of `SELECT *`.
+fn columns_of(
+    table: &Table,
     tree: &Tree,
     now: Timestamp,
     catalog: &dyn Catalog,
 ) -> Result<Vec<Column>, SqlError> {
-    let parsed = parse(&format!("SELECT * FROM public.\"{}\"", topic.replace('"', "\"\"")))?;
+    if let Some(columns) = table.declared_columns(Rules::of_query(catalog)) {
+        return Ok(columns);
+    }
+    let parsed = parse(&format!("SELECT * FROM public.\"{}\"", table.topic.replace('"', "\"\"")))?;
     let [Statement::Select { query, .. }] = &parsed[..] else { unreachable!("the name is quoted") };
     let purpose = Purpose::Describe(Inferred::new(&[]));
-    let (_, signature) = bind_query(query, tree.options.clone(), (now, true), catalog, purpose)?;
-    Ok(signature.columns)
+    let lacks_input = |error: &SqlError| {
+        matches!(error.state, SqlState::InsufficientPrivilege | SqlState::UndefinedTable)
+    };
+    match bind_query(query, tree.options.clone(), (now, true), catalog, purpose) {
+        Ok((_, signature)) => Ok(signature.columns),
+        // A view has no columns for a user who may not read its inputs, or after one of them was deleted.
+        Err(error) if table.kind == ObjectKind::View && lacks_input(&error) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
 }

@@ -80,8 +80,8 @@ pub(crate) struct Shared {
 pub(crate) struct Uses {
     /// Of a query: the work of binding it.
     pub(crate) work: usize,
-    /// In the relations of the catalog that list columns, the slots with the name or the OID of a table.
-    pub(crate) table_slots: Vec<Slot>,
+    /// What the relations and the functions of PostgreSQL's catalog show, if a query uses them.
+    pub(crate) catalog: Option<Arc<crate::pg_catalog::Snapshot>>,
     /// See [`Plan::since`](crate::Plan::since).
     pub(crate) since: BTreeMap<String, Timestamp>,
     /// The names of the secrets.
@@ -171,6 +171,8 @@ pub(crate) struct Column {
     pub(crate) item_time_kind: Option<TimeKind>,
     /// Of a cast to `numeric`: its precision and its scale, as they are written.
     pub(crate) precision: Vec<u32>,
+    /// Of a column of PostgreSQL's catalog with such a type.
+    pub(crate) special_type: Option<crate::pg_catalog::SpecialType>,
     /// Whether it is known to give dates.
     pub(crate) is_date: bool,
     /// Of a record that a query reads from a table with an index: the columns of that index.

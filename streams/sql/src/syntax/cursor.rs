@@ -52,6 +52,11 @@ impl<'a> Cursor<'a> {
         self.parser.index()
     }
 
+    /// The index of the next token.
+    pub(super) fn position(&self) -> usize {
+        self.parser.index()
+    }
+
     /// The text from the token with this index up to the cursor.
     pub(super) fn text_from(&self, index: usize) -> &'a str {
         let start = offset_of(self.text, self.parser.token_at(index).span.start);

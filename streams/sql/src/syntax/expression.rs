@@ -15,6 +15,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::dialect::{Level, Vltava, level, parameter_number, too_deep};
+use super::qualifiers::compared;
 use super::tokens::{is, span_of};
 use crate::ast::{
     BinaryOperator, Call, Expr, ExprKind, Name, OrderBy, Over, Subquery, SubqueryKind, TypeName,
@@ -256,7 +257,10 @@ impl<'a> Converter<'a> {
                 global: false,
                 expr: _,
                 negated: _,
-            } => ExprKind::In { value, list: self.all(list)? },
+            } => {
+                let list = self.all(list)?.into_iter().map(compared).collect();
+                ExprKind::In { value: compared(*value).into(), list }
+            }
             Their::Like { any: false, pattern, escape_char, expr: _, negated: _ }
             | Their::ILike { any: false, pattern, escape_char, expr: _, negated: _ }
             | Their::SimilarTo { pattern, escape_char, expr: _, negated: _ } => {
@@ -386,13 +390,6 @@ impl<'a> Converter<'a> {
         };
         let is_try = *kind == their::CastKind::TryCast;
         let to = self.type_name(to)?;
-        if to.name.text == "regtype" && !is_try {
-            return Ok(Expr::call(
-                "format_type",
-                span,
-                vec![*value, Expr { kind: ExprKind::Null, span }],
-            ));
-        }
         Ok(Expr { kind: ExprKind::Cast { value, to, is_try }, span })
     }
 
@@ -563,6 +560,7 @@ fn operation(left: Expr, token: &Token, span: Span, right: Expr) -> Expr {
             let flags = Expr { kind: ExprKind::Text("i".to_owned()), span };
             return Expr::call("regexp_like", span, vec![left, right, flags]);
         }
+        _ if is(token, "&") => return Expr::call("int8and", span, vec![left, right]),
         _ if is(token, "^@") => return Expr::call("starts_with", span, vec![left, right]),
         _ if is(token, "?|") => return Expr::call("jsonb_exists_any", span, vec![left, right]),
         _ if is(token, "?&") => return Expr::call("jsonb_exists_all", span, vec![left, right]),
@@ -571,6 +569,8 @@ fn operation(left: Expr, token: &Token, span: Span, right: Expr) -> Expr {
             BinaryOperator::JsonHas
         }
     };
+    let is_compared = level(token, &Token::EOF) == Level::Comparison;
+    let [left, right] = [left, right].map(|it| if is_compared { compared(it) } else { it });
     Expr { kind: ExprKind::Binary(Box::new(left), operator, Box::new(right)), span }
 }
 

@@ -5,10 +5,11 @@
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::tokens::{is, is_one_of, starts_with};
+use crate::ast::{Expr, ExprKind, Name, TypeName};
 
 /// The tokens without the `pg_catalog.` of a function or a type, the `OPERATOR(…)` around an operator,
 /// `::regproc` after a name, and a `COLLATE` that orders by bytes. A relation keeps its schema, or it could
-/// be mistaken for a topic.
+/// be mistaken for a topic. `&` becomes an operator, which only queries have.
 pub(super) fn remove(tokens: &[TokenWithSpan]) -> Vec<TokenWithSpan> {
     let mut kept = Vec::with_capacity(tokens.len());
     for mut rest in tokens.split_inclusive(|it| it.token == Token::SemiColon) {
@@ -35,15 +36,25 @@ fn reduce(last: Option<&TokenWithSpan>, rest: &[TokenWithSpan]) -> (Option<Token
             let name = Token::SingleQuotedString(name.trim_start_matches("pg_catalog.").to_owned());
             return (Some(TokenWithSpan::new(name, rest[0].span)), 3);
         }
+        Token::Ampersand if !last.is_some_and(|it| is(&it.token, "?")) => {
+            let operator = Token::CustomBinaryOperator("&".to_owned());
+            return (Some(TokenWithSpan::new(operator, rest[0].span)), 1);
+        }
         _ if is_field => {}
+        _ if sees(0, "information_schema . _pg_expandarray (") => return (None, 2),
         _ if sees(0, "pg_catalog .") && !sees(2, "*") && !may_be_relation(last, rest) => {
             return (None, 2);
         }
         _ if sees(0, "operator (") => {
-            // Only comparisons are accepted, because `OPERATOR` changes the precedence of arithmetic.
+            // Arithmetic is not accepted, because `OPERATOR` changes its precedence.
             let at = after_schema(2);
-            if sees(at + 1, ")") && is_one_of(&rest[at].token, "= <> < <= > >= ~ !~ ~* !~*") {
-                return (Some(rest[at].clone()), at + 2);
+            let operator = match rest.get(at).filter(|_| sees(at + 1, ")")).map(|it| &it.token) {
+                Some(Token::DoubleTilde) => Some(Token::make_keyword("LIKE")),
+                Some(Token::DoubleTildeAsterisk) => Some(Token::make_keyword("ILIKE")),
+                other => other.filter(|it| is_one_of(it, "= <> < <= > >= ~ !~ ~* !~* ||")).cloned(),
+            };
+            if let Some(operator) = operator {
+                return (Some(TokenWithSpan::new(operator, rest[at].span)), at + 2);
             }
         }
         first if is(first, "collate") => {
@@ -67,4 +78,22 @@ fn may_be_relation(last: Option<&TokenWithSpan>, rest: &[TokenWithSpan]) -> bool
     let is_type = follows(":: as") || matches!(next, Some(Token::SingleQuotedString(_)));
     let is_star = starts_with(rest.iter().skip(3), ". *");
     !(is_call || is_type || is_star)
+}
+
+/// An operand of a comparison. A value of a type such as `regclass` is a name, so it is cast to its OID.
+pub(super) fn compared(operand: Expr) -> Expr {
+    let span = operand.span;
+    let cast = |value: Expr, to: &str| {
+        let to = TypeName { name: Name { text: to.to_owned(), span }, args: Vec::new() };
+        Expr { kind: ExprKind::Cast { value: value.into(), to, is_try: false }, span }
+    };
+    let ty = match &operand.kind {
+        ExprKind::Cast { to, .. } => to.name.text.as_str(),
+        ExprKind::Call(call) => call.name.text.strip_prefix("to_").unwrap_or_default(),
+        _ => "",
+    };
+    match ["regclass", "regtype", "regnamespace"].into_iter().find(|it| *it == ty) {
+        Some(ty) => cast(cast(operand, ty), "oid"),
+        None => operand,
+    }
 }

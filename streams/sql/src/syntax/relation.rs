@@ -65,7 +65,13 @@ impl Cursor<'_> {
             let is_wrapped = is_window && self.eat_new("TABLE (");
             let name = self.table_name()?;
             span = name.span;
-            let kind = if self.eat("(") { self.function(name)? } else { RelationKind::Named(name) };
+            // The catalog has the rows of this function as a relation.
+            let is_relation = name.text.eq_ignore_ascii_case("pg_get_keywords") && self.eat("( )");
+            let kind = if !is_relation && self.eat("(") {
+                self.function(name)?
+            } else {
+                RelationKind::Named(name)
+            };
             if is_wrapped {
                 self.expect(")")?;
             }

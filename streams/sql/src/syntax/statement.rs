@@ -137,7 +137,9 @@ impl Cursor<'_> {
         }
         let options = self.options()?;
         self.expect("AS")?;
+        let query_start = self.position();
         let (query, words) = self.with_words(Self::query)?;
+        let query_text = self.text_from(query_start).to_owned();
         let with_no_data = !self.eat("WITH DATA") && self.eat("WITH NO DATA");
         Ok(CreatePipeline {
             name: Name { text: table.text.clone(), span: table.span },
@@ -150,7 +152,7 @@ impl Cursor<'_> {
             words,
             new_syntax: self.dialect.new_syntax.get(),
             third_syntax: self.dialect.third_syntax.get(),
-            view: Some(MaterializedView { if_not_exists, columns, with_no_data }),
+            view: Some(MaterializedView { if_not_exists, columns, with_no_data, query_text }),
         })
     }
 

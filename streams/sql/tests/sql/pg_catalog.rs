@@ -55,36 +55,48 @@ fn statements_of_clients_give_their_rows_or_sqlstates() {
 }
 
 #[test]
-fn catalog_lists_many_topics_but_the_columns_of_only_a_few() {
+fn catalog_lists_the_columns_of_many_topics() {
     let mut cluster = Cluster::default();
-    for number in 0..600 {
-        cluster.create(&format!("t{number}"));
+    for number in 0..150 {
+        cluster.create(&format!("s{number}"));
+        cluster.declare(&format!("CREATE TABLE t{number} (id integer PRIMARY KEY, note text)"));
     }
-    assert_eq!(outcome(&cluster, "SELECT count(DISTINCT oid) FROM pg_class").unwrap(), "[[600]]");
-    let all = "SELECT column_name FROM information_schema.columns";
-    assert_eq!(outcome(&cluster, all).unwrap_err().state.code(), "54000");
-    let oid = outcome(&cluster, "SELECT oid FROM pg_class WHERE relname = 't7'").unwrap();
-    let oid = oid.trim_matches(['[', ']']);
-    for text in [
-        format!("{all} WHERE table_schema = 'public' AND table_name = $1 -- t7"),
-        format!("SELECT attname FROM pg_attribute WHERE attrelid IN (1, {oid})"),
+    for (text, expected) in [
+        ("SELECT count(DISTINCT oid) FROM pg_class", "[[450]]"),
+        ("SELECT count(*) FROM information_schema.columns", "[[450]]"),
+        ("SELECT count(*) FROM pg_constraint", "[[150]]"),
     ] {
-        assert_eq!(outcome(&cluster, &text).unwrap(), r#"[["_value"]]"#, "{text}");
+        assert_eq!(outcome(&cluster, text).unwrap(), expected, "{text}");
     }
 }
 
+/// A long name counts as many columns, so a statement fails if it describes the other tables too.
 #[test]
-fn long_names_count_as_many_columns() {
+fn only_the_chosen_tables_are_described() {
     let mut cluster = Cluster::default();
     let name = "x".repeat(900_000);
     let schema =
         format!(r#"{{"type":"record","name":"r","fields":[{{"name":"{name}","type":"int"}}]}}"#);
-    for topic in ["a", "b", "c"] {
+    for topic in ["a", "b", "c", "d", "e", "f", "g", "h"] {
         cluster.create(topic);
-        cluster.register(&format!("{topic}-value"), SchemaType::Avro, &schema);
     }
+    cluster.register("a-value", SchemaType::Avro, &schema);
+    let registered = cluster.schemas[0].1.clone();
+    cluster.schemas =
+        cluster.topics.keys().map(|topic| (format!("{topic}-value"), registered.clone())).collect();
+    cluster.create("wanted");
     let error = outcome(&cluster, "SELECT attnum FROM pg_attribute").unwrap_err();
     assert_eq!(error.state.code(), "54000");
+    for text in [
+        "SELECT column_name FROM information_schema.columns WHERE table_name LIKE $1 -- w%",
+        "SELECT attname FROM pg_attribute WHERE attrelid = 'wanted'::regclass",
+        "SELECT attname FROM pg_attribute JOIN pg_class ON attrelid = oid WHERE upper(relname) = 'WANTED'",
+        "SELECT attname FROM pg_class LEFT JOIN pg_attribute ON attrelid = oid WHERE relname = 'wanted'",
+        "SELECT attname FROM pg_type t, pg_attribute, pg_class c \
+         WHERE t.oid = atttypid AND c.oid = attrelid AND relname ~ '^w'",
+    ] {
+        assert_eq!(outcome(&cluster, text).unwrap(), r#"[["_value"]]"#, "{text}");
+    }
 }
 
 /// The topic that a statement writes rows to or else reads, or the SQLSTATE of its error.
@@ -137,11 +149,11 @@ fn topic_captures_neither_a_table_nor_the_catalog() {
         ("public.lone", "public.lone", "public.lone"),
         ("public.same", "public.same", "public.same"),
         ("pg_catalog.pay", "0A000", "0A000"),
-        ("pg_catalog.pg_settings", "0A000", "0A000"),
+        ("pg_catalog.pg_locks", "0A000", "0A000"),
         (r#""pg_catalog"."pg_class""#, "__pg_catalog.pg_class", "0A000"),
         (r#""pg_catalog.pay""#, "pg_catalog.pay", "pg_catalog.pay"),
-        ("information_schema.views", "0A000", "0A000"),
-        ("pg_settings", "0A000", "pg_settings"),
+        ("information_schema.views", "__pg_catalog.information_schema.views", "0A000"),
+        ("pg_settings", "__pg_catalog.pg_settings", "pg_settings"),
         ("public.pg_settings", "pg_settings", "pg_settings"),
         ("pg_orders", "pg_orders", "pg_orders"),
     ] {

@@ -1,5 +1,6 @@
 //! The PostgreSQL port: drivers against both Vltava and PostgreSQL, logins, and what only Vltava does.
 
+mod catalog;
 mod dialects;
 mod drivers;
 mod fresh;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use vltava_tests::harness::{Broker, Need, Suite, Tested, process};
 
 pub(super) fn add(suite: &mut Suite) {
+    catalog::add(suite);
     dialects::add(suite);
     drivers::add(suite);
     fresh::add(suite);

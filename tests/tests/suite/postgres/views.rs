@@ -474,7 +474,7 @@ fn view_beyond_a_limit_of_its_user_leaves_nothing() -> Tested {
         let error = format!("{:?}", client.batch_execute(text).expect_err(text));
         assert!(error.contains(limit) && error.contains("ask for a higher limit"), "{error}");
     }
-    assert_eq!(run(&mut client, "SELECT relname FROM pg_class")?, ["t"]);
+    assert_eq!(run(&mut client, "SELECT relname FROM pg_class WHERE relkind <> 'i'")?, ["t"]);
     assert_eq!(topics(&broker, "large")?, BTreeSet::new());
     Ok(())
 }

@@ -31,7 +31,21 @@ static FUNCTIONS: &[RowFunction] = &[
         Ok((1_usize..).zip(columns).map(column).collect())
     }),
     ("generate_series", 2..=3, series),
-    ("generate_subscripts", 2..=2, |_, args| Ok(vec![Elements::subscripts("", args.to_vec())])),
+    ("generate_subscripts", 2..=2, |names, args| {
+        if names.special_type(&args[0]).is_none() {
+            return Ok(vec![Elements::subscripts("", args.to_vec())]);
+        }
+        // The subscripts of the catalog's vectors start at 0.
+        let bound = |name| Expr::call(name, args[0].span, args.to_vec());
+        Ok(vec![Elements::numbers(
+            "",
+            vec![bound("array_lower"), bound("array_upper"), one(&args[0])],
+        )])
+    }),
+    ("_pg_expandarray", 1..=1, |_, args| {
+        let positions = Elements::subscripts("n", vec![args[0].clone(), one(&args[0])]);
+        Ok(vec![Elements::of("x", &args[0]), positions])
+    }),
     ("jsonb_array_elements json_array_elements", 1..=1, |_, args| {
         Ok(vec![Elements::of_json("value", &args[0], |array, _| Ok(array), Jsonb)])
     }),

@@ -1,0 +1,10 @@
+-- What the tools that inspect a schema find on both servers.
+CREATE TABLE customers (
+  id bigint PRIMARY KEY, name text NOT NULL, token uuid, tags text[], active boolean, rank smallint, weight double precision,
+  joined date, opens timestamp, seen timestamptz, waits interval, details jsonb
+);
+CREATE TABLE "Lines" (note text, "order" integer, "Item" bigint, price numeric(12, 2) NOT NULL, share numeric, PRIMARY KEY ("Item", "order"));
+INSERT INTO customers (id, name) VALUES (1, 'Ada'), (2, 'Bob');
+INSERT INTO "Lines" VALUES ('Praha', 1, 1, 12.5, 0.5);
+CREATE VIEW prices AS SELECT "Item" AS item, price FROM "Lines";
+CREATE MATERIALIZED VIEW totals AS SELECT name, sum(price)::numeric(14, 2) AS total FROM customers JOIN prices ON item = id GROUP BY name;
