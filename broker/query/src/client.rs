@@ -56,7 +56,7 @@ impl Client {
 
     /// Parses statements that are separated by semicolons.
     pub async fn parse(&self, text: &str) -> Result<Vec<Statement>, SqlError> {
-        if text.len() > vltava_sql::TEXT_BYTES_MAX {
+        if text.len() > vltava_sql::INSERT_BYTES_MAX {
             // This rejects the text without copying it.
             return vltava_sql::parse(text);
         }

@@ -2,6 +2,9 @@
 
 #![allow(missing_docs)] // The names are SQL's.
 
+mod write;
+
+pub use self::write::RowsText;
 use crate::error::Span;
 
 /// A name, with its case as it was written.
@@ -213,6 +216,8 @@ pub struct Insert {
     pub columns: Vec<Name>,
     /// There is at least one row, and each has at least one value.
     pub rows: Vec<Vec<Expr>>,
+    /// The further rows of a long statement.
+    pub more_rows: Vec<RowsText>,
 }
 
 /// `DELETE FROM table [alias] [WHERE filter]`
@@ -231,6 +236,7 @@ pub struct CreateTable {
     pub if_not_exists: bool,
     pub columns: Vec<(Name, TypeName)>,
     pub not_null: Vec<String>,
+    pub defaults: Vec<(String, Expr)>,
     pub primary_key: Vec<Name>,
     pub options: Vec<(Name, Expr)>,
 }

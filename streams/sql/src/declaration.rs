@@ -1,8 +1,9 @@
 //! What `CREATE TABLE` says about a topic. Its stored form is the text of that statement.
 
+mod defaults;
 mod derived;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::ast::{CreateTable, Expr, ExprKind, Name, Statement, TypeName};
@@ -44,6 +45,8 @@ pub struct Declaration {
     pub(crate) columns: Vec<(String, TypeName)>,
     /// The columns with `NOT NULL`, which only `INSERT` checks.
     pub(crate) not_null: BTreeSet<String>,
+    /// The defaults of columns, which only writes use.
+    pub(crate) defaults: BTreeMap<String, Expr>,
     /// The columns of its primary key, if it has one.
     pub primary_key: Vec<String>,
     options: BTreeSet<(&'static str, &'static str)>,
@@ -54,6 +57,7 @@ impl Declaration {
     pub fn new(create: &CreateTable) -> Result<Self, SqlError> {
         let mut table = Self::plain(&create.name.text);
         table.not_null.extend(create.not_null.iter().cloned());
+        table.set_defaults(create)?;
         check_unique(create.options.iter().map(|(it, _)| (it.text.to_lowercase(), it.span)))?;
         check_unique(create.columns.iter().map(|(it, _)| (it.text.clone(), it.span)))?;
         for (name, value) in &create.options {
@@ -180,10 +184,11 @@ impl Declaration {
         })
     }
 
-    /// Whether it has a type or an option that needs dialect 3. Release 1.1 cannot parse such a declaration.
+    /// Whether it has a type, a default or an option that needs dialect 3. Release 1.1 cannot parse those.
     pub fn has_new_types(&self) -> bool {
         ["uuids", DERIVED.0, ONE_ROW.0, OTHER_COLUMNS.0].iter().any(|it| self.option(it).is_some())
             || self.columns.iter().any(|(_, ty)| ty.element().is_some() || ty.name.text == ANY)
+            || !self.defaults.is_empty()
     }
 
     /// Whether the records are Debezium's change events.
@@ -271,7 +276,8 @@ impl fmt::Display for Declaration {
         let list = |all: Vec<String>| (!all.is_empty()).then(|| format!("({})", all.join(", ")));
         let columns = self.columns().map(|(name, ty)| {
             let constraint = if self.not_null.contains(name) { " NOT NULL" } else { "" };
-            format!("{} {ty}{constraint}", quoted(name))
+            let default = self.default_of(name).map_or_default(|it| format!(" DEFAULT {it}"));
+            format!("{} {ty}{default}{constraint}", quoted(name))
         });
         let key = list(self.primary_key.iter().map(|name| quoted(name)).collect());
         write!(f, "CREATE TABLE {} ", quoted(&self.name))?;

@@ -72,7 +72,7 @@ pub use plan::Input;
 pub use plan::index::LookupKeys;
 pub use plan::one_row::is_computed_topic;
 pub use plan::prepared::Signature;
-pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
+pub use syntax::{INSERT_BYTES_MAX, KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
 pub use value::array::{quoted_element, text_elements};
 pub use value::free_thread_buffers;
 pub use view::view_statement;

@@ -190,12 +190,14 @@ impl Declaration {
         Self::check_written_options(&create)?;
         let table = Self::new(&create)?;
         if table.has_new_types() && !rules.has_typed_values {
-            let message = "a table needs dialect 3 for arrays, checked UUIDs and the type any";
-            let help = "write jsonb or text, or select dialect 3 with the setting sql.dialect";
+            let message =
+                "a table needs dialect 3 for DEFAULT, arrays, checked UUIDs and the type any";
+            let help = "write jsonb or text without a default, or select dialect 3 with the setting sql.dialect";
             return Err(
                 SqlError::new(span, message, help).with_state(SqlState::FeatureNotSupported)
             );
         }
+        table.check_defaults(rules)?;
         Ok(table)
     }
 }

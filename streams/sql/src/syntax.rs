@@ -10,7 +10,7 @@
 //! dialect       what `sqlparser` may do: PostgreSQL's precedence, and a bounded amount of work
 //! expression    its trees to ours
 //! cursor        the place in the tokens
-//! pattern, relation, grouping, query, session, views, write, statement
+//! pattern, relation, grouping, query, session, views, write, statement, long_insert
 //! ```
 //!
 //! **Invariant:** the time is linear in the text, and every tree is shallow enough for recursion on a stack
@@ -24,6 +24,7 @@ mod dialect;
 mod expression;
 mod grouping;
 mod hints;
+mod long_insert;
 mod pattern;
 mod qualifiers;
 mod query;
@@ -36,6 +37,8 @@ mod tokens;
 mod views;
 mod write;
 
+pub use long_insert::INSERT_BYTES_MAX;
+pub(crate) use long_insert::parse_rows;
 pub(crate) use query::select_all_of;
 pub use tokens::{TEXT_BYTES_MAX, is_complete};
 
@@ -55,8 +58,11 @@ pub const KEYWORDS: &[&str] = &[
 ];
 
 /// Parses statements that are separated by semicolons. Spans count from the start of `text`, which may have
-/// [`TEXT_BYTES_MAX`] bytes.
+/// [`TEXT_BYTES_MAX`] bytes, or [`INSERT_BYTES_MAX`] if it has only an `INSERT … VALUES`.
 pub fn parse(text: &str) -> Result<Vec<Statement>, SqlError> {
+    if let Some(insert) = long_insert::parse(text).map_err(as_syntax_error)? {
+        return Ok(vec![insert]);
+    }
     let tokens = tokens::tokenize(text).map_err(as_syntax_error)?;
     let dialect = dialect::Vltava::new(tokens.len());
     cursor::Cursor::new(text, &dialect, tokens).statements().map_err(as_syntax_error)

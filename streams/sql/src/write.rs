@@ -1,6 +1,7 @@
 //! Turns `INSERT … VALUES` and `DELETE` into records.
 
 mod keys;
+mod staging;
 mod target;
 
 use std::collections::BTreeSet;
@@ -9,14 +10,18 @@ use vltava_protocol::ids::PartitionIndex;
 use vltava_streams::Timestamp;
 
 use self::keys::Choices;
-use self::target::{KEY, TIME, Target, TargetColumn};
-use crate::ast::{Delete, Expr, ExprKind, Insert, Name, Statement, TableName};
+pub use self::staging::Staging;
+use self::target::{KEY, RANDOM_UUID, TIME, Target, TargetColumn};
+use crate::ast::{Delete, Expr, ExprKind, Insert, Name, RowsText, Statement, TableName};
 use crate::catalog::Catalog;
 use crate::column::{Argument, ColumnType, Shape};
+use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Binding, Cast, CastType, Scope, Typing, children, compile};
 use crate::lower::timestamp;
 use crate::plan::inference::{Basis, Context, Inference};
+use crate::rules::Rules;
+use crate::syntax::parse_rows;
 use crate::value::{Arena, Failure, OwnedValue, Value, record_key, with_arena};
 
 /// The most [memory](Record::memory) of the records of one transaction.
@@ -61,7 +66,7 @@ pub struct Write<'s> {
 
 #[derive(Debug)]
 enum Rows<'s> {
-    Inserted(&'s [Vec<Expr>]),
+    Inserted(&'s [Vec<Expr>], &'s [RowsText]),
     Deleted(Vec<Vec<Choices<'s>>>),
 }
 
@@ -77,8 +82,11 @@ impl<'s> Write<'s> {
 
     /// A write of no rows, to find the records that any write to a table [misses](Self::misses).
     pub fn empty(table: &TableName, catalog: &dyn Catalog) -> Result<Self, SqlError> {
-        let target = Target::new(table, catalog)?;
-        Ok(Self { span: table.span, target, columns: Vec::new(), rows: Rows::Inserted(&[]) })
+        Ok(Self::without_rows(table.span, Target::new(table, catalog)?))
+    }
+
+    fn without_rows(span: Span, target: Target) -> Self {
+        Self { span, target, columns: Vec::new(), rows: Rows::Inserted(&[], &[]) }
     }
 
     fn of_insert(insert: &'s Insert, target: Target) -> Result<Self, SqlError> {
@@ -88,7 +96,15 @@ impl<'s> Write<'s> {
         } else {
             insert.columns.iter().map(|name| target.column(name)).collect::<Result<_, _>>()?
         };
-        if let Some(row) = insert.rows.iter().find(|row| row.len() != columns.len()) {
+        let rows = Rows::Inserted(&insert.rows, &insert.more_rows);
+        let write = Self { span, target, columns, rows };
+        write.check_lengths(&insert.rows)?;
+        Ok(write)
+    }
+
+    fn check_lengths(&self, rows: &[Vec<Expr>]) -> Result<(), SqlError> {
+        let Self { target, columns, .. } = self;
+        if let Some(row) = rows.iter().find(|row| row.len() != columns.len()) {
             let message = match columns.len() {
                 0 => format!("{} has no declared columns", target.topic),
                 count => format!("the number of values must be {count}, and is {}", row.len()),
@@ -96,7 +112,7 @@ impl<'s> Write<'s> {
             let help = "list a column for each value, as in INSERT INTO t (a, b) VALUES (1, 2)";
             return Err(SqlError::new(row[0].span, message, help).with_state(SqlState::SyntaxError));
         }
-        Ok(Self { span, target, columns, rows: Rows::Inserted(&insert.rows) })
+        Ok(())
     }
 
     fn of_delete(delete: &'s Delete, target: Target) -> Result<Self, SqlError> {
@@ -132,6 +148,16 @@ impl<'s> Write<'s> {
         self.target.key != [KEY]
     }
 
+    /// Whether each of its keys is random, so that no partition can have it yet.
+    pub fn has_new_keys(&self) -> bool {
+        let Self { target, columns, .. } = self;
+        target.defaults.iter().any(|(TargetColumn { name, .. }, default)| {
+            default.plain_call() == Some(RANDOM_UUID)
+                && target.key.contains(name)
+                && columns.iter().all(|it| it.name != *name)
+        })
+    }
+
     /// Whether its keys contain the id of a schema.
     pub fn has_key_schema(&self) -> bool {
         self.target.key_encoder.is_some() && self.target.key_bytes.is_none()
@@ -148,9 +174,16 @@ impl<'s> Write<'s> {
     pub fn parameters(&self, given: &[Option<ColumnType>]) -> Vec<ColumnType> {
         let mut types = given.to_vec();
         match &self.rows {
-            Rows::Inserted(rows) => {
-                for (expr, column) in rows.iter().flat_map(|row| row.iter().zip(&self.columns)) {
-                    infer(expr, Some(column.ty), &mut types);
+            Rows::Inserted(rows, more) => {
+                let mut note = |rows: &[Vec<Expr>]| {
+                    for (expr, column) in rows.iter().flat_map(|row| row.iter().zip(&self.columns))
+                    {
+                        infer(expr, Some(column.ty), &mut types);
+                    }
+                };
+                note(rows);
+                for piece in more.iter().filter(|it| it.text.contains('$')) {
+                    note(&parse_rows(piece).expect("the statement was parsed"));
                 }
             }
             Rows::Deleted(rows) => {
@@ -165,27 +198,51 @@ impl<'s> Write<'s> {
         types.into_iter().map(|ty| ty.unwrap_or(ColumnType::Text)).collect()
     }
 
-    /// Computes a record for each row, or for each distinct key. `buffered` is the memory of the earlier
-    /// records of the transaction.
+    /// Computes a record for each row, or for each distinct key.
     pub fn records(
         &self,
         arguments: &[Argument],
-        now: Timestamp,
-        buffered: usize,
+        staging: &mut Staging,
     ) -> Result<Vec<Record>, SqlError> {
         let values = arguments.iter().map(Argument::value).collect::<Result<Vec<_>, _>>()?;
         // One arena bounds the work of the whole statement.
         with_arena(|arena| {
             let slots = values.iter().map(OwnedValue::get).collect();
-            let mut run = Execution { write: self, arguments, slots, now, arena, memory: buffered };
+            let mut run = Execution { write: self, arguments, slots, staging, arena };
             match &self.rows {
-                Rows::Inserted(rows) => rows.iter().map(|row| run.insert(row)).collect(),
+                Rows::Inserted(rows, more) => {
+                    let mut records = Vec::new();
+                    let mut insert = |row: &Vec<Expr>| run.insert(row).map(|it| records.push(it));
+                    rows.iter().try_for_each(&mut insert)?;
+                    for piece in *more {
+                        let rows = parse_rows(piece)?;
+                        self.check_lengths(&rows)?;
+                        rows.iter().try_for_each(&mut insert)?;
+                    }
+                    Ok(records)
+                }
                 Rows::Deleted(rows) => {
                     let mut keys = BTreeSet::new();
                     rows.iter().try_for_each(|row| run.delete(row, &mut keys))?;
                     Ok(keys.into_iter().map(tombstone).collect())
                 }
             }
+        })
+    }
+}
+
+impl Declaration {
+    /// Checks that each default fits its column.
+    pub(crate) fn check_defaults(&self, rules: Rules) -> Result<(), SqlError> {
+        let write = &Write::without_rows(Span::default(), Target::declared(self, rules)?);
+        let staging = &mut Staging::new(Timestamp(0), [0; 16], 0);
+        with_arena(|arena| {
+            let mut run = Execution { write, arguments: &[], slots: Vec::new(), staging, arena };
+            write
+                .target
+                .defaults
+                .iter()
+                .try_for_each(|(column, it)| run.value(column, it).map(drop))
         })
     }
 }
@@ -218,24 +275,42 @@ struct Execution<'a> {
     arguments: &'a [Argument],
     /// The values of `arguments`.
     slots: Vec<Value<'a>>,
-    now: Timestamp,
+    staging: &'a mut Staging,
     arena: &'a Arena,
-    /// The memory of the transaction's records so far.
-    memory: usize,
 }
 
 impl<'a> Execution<'a> {
     fn insert(&mut self, row: &[Expr]) -> Result<Record, SqlError> {
-        let Write { target, columns, .. } = self.write;
-        let span = row[0].span;
         let mut fields = Vec::new();
-        for (column, expr) in columns.iter().zip(row) {
-            // An invalid expression has no type, so its own error comes first.
-            let value = self.evaluate(expr)?;
-            let cast = self.assignment(column, expr)?;
-            let value = self.assign(cast, expr, value).and_then(|it| column.fit_length(it));
-            let value = value.map_err(|it| it.within(&column.name));
-            fields.push((column.name.as_str(), value.map_err(failed_at(expr.span))?));
+        for (column, expr) in self.write.columns.iter().zip(row).filter(|it| !it.1.is_default()) {
+            fields.push((column.name.as_str(), self.value(column, expr)?));
+        }
+        self.record(fields, row[0].span)
+    }
+
+    /// The value of an expression, in the type of its column.
+    fn value(&mut self, column: &TargetColumn, expr: &Expr) -> Result<Value<'a>, SqlError> {
+        // An invalid expression has no type, so its own error comes first.
+        let value = self.evaluate(expr)?;
+        let cast = self.assignment(column, expr)?;
+        let value = self.assign(cast, expr, value).and_then(|it| column.fit_length(it));
+        value.map_err(|it| it.within(&column.name)).map_err(failed_at(expr.span))
+    }
+
+    /// The record of a new row, from the names and the [assigned](Self::assign) values of some columns. The
+    /// others get their defaults. It counts toward the memory of the transaction.
+    fn record(
+        &mut self,
+        mut fields: Vec<(&'a str, Value<'a>)>,
+        span: Span,
+    ) -> Result<Record, SqlError> {
+        let target = &self.write.target;
+        for (column, default) in &target.defaults {
+            if fields.iter().all(|it| it.0 != column.name) {
+                // The place of a default is in its declaration.
+                let value = self.value(column, default).map_err(|it| SqlError { span, ..it })?;
+                fields.push((&column.name, value));
+            }
         }
         let field = |name: &str| fields.iter().find(|it| it.0 == name).map(|it| it.1);
         let key: Vec<_> = target.key.iter().map(|it| field(it).unwrap_or(Value::Null)).collect();
@@ -340,8 +415,8 @@ impl<'a> Execution<'a> {
     }
 
     fn count(&mut self, record: Record) -> Result<Record, SqlError> {
-        self.memory += record.memory();
-        if self.memory <= MEMORY_MAX {
+        self.staging.memory += record.memory();
+        if self.staging.memory <= MEMORY_MAX {
             return Ok(record);
         }
         let message = format!("a transaction can write at most {} MiB", MEMORY_MAX >> 20);
@@ -373,8 +448,9 @@ impl Scope for Execution<'_> {
                 Some(Binding::Slot(usize::from(*number) - 1))
             }
             ExprKind::Call(call) if call.args.is_empty() => match call.name.text.as_str() {
-                "now" => constant(Value::from_millis(self.now.0)),
-                "current_date" => constant(Value::date(self.now.0 * 1_000)),
+                "now" => constant(Value::from_millis(self.staging.now.0)),
+                "current_date" => constant(Value::date(self.staging.now.0 * 1_000)),
+                RANDOM_UUID => constant(Value::Text(self.staging.next_uuid(self.arena))),
                 _ => None,
             },
             _ => None,

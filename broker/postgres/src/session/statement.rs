@@ -8,7 +8,7 @@ use pgwire::messages::extendedquery::Parse;
 use vltava_base::resources::Reservation;
 use vltava_query::Prepared;
 use vltava_sql::ast::{SessionStatement, Statement};
-use vltava_sql::{Column, ColumnType, SqlError, SqlState, TEXT_BYTES_MAX};
+use vltava_sql::{Column, ColumnType, INSERT_BYTES_MAX, SqlError, SqlState, TEXT_BYTES_MAX};
 
 use super::{Session, Stop, error, settings, wait};
 use crate::values;
@@ -185,7 +185,11 @@ pub(super) fn replace_type_query(parse: &mut Parse) {
 /// The memory of the statements of a text. Each space or symbol counts as a token.
 pub(super) fn estimated_bytes(text: &str) -> usize {
     let is_separator = |byte: &u8| byte.is_ascii_punctuation() || byte.is_ascii_whitespace();
-    // A longer text is rejected before it has a tree.
+    // A longer text is rejected, or is an `INSERT` that has only one piece at a time as a tree.
     let tokens = text.bytes().take(TEXT_BYTES_MAX).filter(is_separator).count();
-    STATEMENT_BYTES + tokens * ITEM_BYTES + text.len().min(TEXT_BYTES_MAX) * TEXT_COPIES
+    STATEMENT_BYTES
+        + tokens * ITEM_BYTES
+        + text.len().min(TEXT_BYTES_MAX) * TEXT_COPIES
+        + text.len().clamp(TEXT_BYTES_MAX, INSERT_BYTES_MAX)
+        - TEXT_BYTES_MAX
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use vltava_access::append::RECORD_OVERHEAD_BYTES;
 use vltava_access::visible::is_protected;
 use vltava_base::resources::Use;
+use vltava_client::security::random;
 use vltava_findings::text::plural;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
@@ -17,7 +18,7 @@ use vltava_protocol::ids::TopicId;
 use vltava_sql::ast::{Delete, Insert, Statement, TableName};
 use vltava_sql::response::{Line, Request};
 use vltava_sql::run::Describer;
-use vltava_sql::write::{Record, Write};
+use vltava_sql::write::{Record, Staging, Write};
 use vltava_sql::{Argument, Catalog, Span, SqlError, SqlState};
 
 use super::{Runner, unprotected};
@@ -75,7 +76,8 @@ impl Runner<'_> {
     pub(super) fn try_write(&mut self, statement: &Statement) -> Result<(), Stop> {
         let write = self.bind_write(statement)?;
         let now = self.session.access().clock().now();
-        let records = self.session.prepare(|| write.records(&[], now, 0))??;
+        let staging = &mut Staging::new(now, random(), 0);
+        let records = self.session.prepare(|| write.records(&[], staging))??;
         let done = summary(statement, records.len() as u64);
         if self.session.prepare(|| self.topics.write(write.topic(), records, now))? {
             self.say(format!("{done} for this dry run"))
@@ -113,13 +115,13 @@ impl Runner<'_> {
         let deleted = |_| failed(format!("{name} was deleted"), "", SqlState::UndefinedTable);
         let image = topic.image().map_err(deleted)?;
         let topic = image.id;
-        let now = access.clock().now();
+        let staging = &mut Staging::new(access.clock().now(), random(), buffered);
         // With an index on the primary key, a row with another key already fails each scan.
         let primary_key = self.topics.declaration(name).ok().flatten().map(|it| it.primary_key);
         if write.has_primary_key() && self.topics.index(name) != primary_key {
             self.check_newest_keys(&write, topic)?;
         }
-        let mut records = self.session.prepare(|| write.records(arguments, now, buffered))??;
+        let mut records = self.session.prepare(|| write.records(arguments, staging))??;
         records.shrink_to_fit();
 
         let bytes = size_of::<Staged>() + records.iter().map(Record::memory).sum::<usize>();
@@ -132,7 +134,7 @@ impl Runner<'_> {
             failed(message, "commit fewer rows at a time, or try again", SqlState::OutOfMemory)
         })?;
         let count = image.partitions.len() as i32;
-        if write.is_table() && (count > 1 || write.has_key_schema()) {
+        if write.is_table() && (count > 1 && !write.has_new_keys() || write.has_key_schema()) {
             locate(self.session, &write, count, &mut records)?;
         }
         let written =

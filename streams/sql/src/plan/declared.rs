@@ -60,8 +60,9 @@ impl Binder<'_> {
             ));
         }
         if let Some(table) = &mut found {
-            // Reading ignores `NOT NULL`, so changing it must not require a rebuild.
+            // Reading ignores `NOT NULL` and `DEFAULT`, so changing them must not require a rebuild.
             table.not_null.clear();
+            table.defaults.clear();
         }
         let found = found.or_else(|| is_marked.then(|| Declaration::plain(name)));
         self.uses.tables.extend(found.clone().map(|table| (name.to_owned(), table)));

@@ -193,13 +193,14 @@ impl Cursor<'_> {
         self.begin_statement();
         let if_not_exists = !or_replace && self.eat("IF NOT EXISTS");
         let name = self.table_name()?;
-        let (columns, not_null, primary_key, options) = Default::default();
+        let (columns, not_null, defaults, primary_key, options) = Default::default();
         let mut table = CreateTable {
             name,
             or_replace,
             if_not_exists,
             columns,
             not_null,
+            defaults,
             primary_key,
             options,
         };
@@ -239,12 +240,9 @@ impl Cursor<'_> {
                 name.text.push_str("[]");
             }
             table.columns.push((column.clone(), TypeName { name, args }));
-            let is_required = self.eat("NOT NULL");
-            if !self.eat("PRIMARY KEY") {
-                table.not_null.extend(is_required.then_some(column.text));
+            if !self.column_constraints(&column.text, table)? {
                 return Ok(());
             }
-            self.eat("NOT NULL");
             vec![column]
         };
         self.eat("NOT ENFORCED");
@@ -252,6 +250,29 @@ impl Cursor<'_> {
             return Ok(());
         }
         Err(SqlError::new(span, "a table has only one primary key", "write PRIMARY KEY (a, b)"))
+    }
+
+    /// Parses what follows the type of a column, in any order. Returns whether it has `PRIMARY KEY`.
+    fn column_constraints(&mut self, column: &str, table: &mut CreateTable) -> Parsed<bool> {
+        let (mut is_required, mut is_key, mut default) = (false, false, None);
+        loop {
+            let help = "write DEFAULT with a constant, now() or gen_random_uuid()";
+            self.reject(&["GENERATED"], help)?;
+            let help = "leave it out: a producer could write any record";
+            self.reject(&["UNIQUE", "CHECK", "REFERENCES"], help)?;
+            if self.eat("NOT NULL") {
+                is_required = true;
+            } else if !is_key && self.eat("PRIMARY KEY") {
+                is_key = true;
+            } else if default.is_none() && self.eat("DEFAULT") {
+                default = Some(self.expr()?);
+            } else if is_required || !self.eat("NULL") {
+                break;
+            }
+        }
+        table.not_null.extend((is_required && !is_key).then(|| column.to_owned()));
+        table.defaults.extend(default.map(|it| (column.to_owned(), it)));
+        Ok(is_key)
     }
 
     fn target(&mut self) -> Parsed<Target> {

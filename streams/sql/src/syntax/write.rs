@@ -14,22 +14,41 @@ impl Cursor<'_> {
             &["SELECT", "WITH", "( SELECT"],
             "put CREATE PIPELINE name AS before the statement, or write VALUES",
         )?;
-        self.reject(&["DEFAULT VALUES", "OVERRIDING", "AS"], "list the columns and their values")?;
-        self.expect("VALUES")?;
+        self.reject(&["OVERRIDING", "AS"], "list the columns and their values")?;
+        let span = self.span();
+        let rows = if columns.is_empty() && self.eat("DEFAULT VALUES") {
+            self.end_insert()?;
+            vec![vec![Expr::default_at(span)]]
+        } else {
+            self.expect("VALUES")?;
+            self.inserted_rows()?
+        };
+        Ok(Statement::Insert(Insert { table, columns, rows, more_rows: Vec::new() }))
+    }
+
+    /// Parses what follows `VALUES`.
+    pub(super) fn inserted_rows(&mut self) -> Parsed<Vec<Vec<Expr>>> {
         let rows = self.list(Self::inserted_row)?;
+        self.end_insert()?;
+        Ok(rows)
+    }
+
+    fn end_insert(&self) -> Parsed<()> {
         self.reject(&["ON CONFLICT"], "leave it out: a row always replaces the one with its key")?;
-        self.reject(&["RETURNING"], NO_RETURNING)?;
-        Ok(Statement::Insert(Insert { table, columns, rows }))
+        self.reject(&["RETURNING"], NO_RETURNING)
+    }
+
+    /// Parses an expression, or `DEFAULT`.
+    fn assigned_value(&mut self) -> Parsed<Expr> {
+        let span = self.span();
+        if self.eat("DEFAULT") { Ok(Expr::default_at(span)) } else { self.expr() }
     }
 
     fn inserted_row(&mut self) -> Parsed<Vec<Expr>> {
         // Rows do not make a tree deeper, so each has its own limit on operators.
         self.begin_statement();
         self.expect("(")?;
-        let values = self.list(|this| {
-            this.reject(&["DEFAULT"], "leave the column out")?;
-            this.expr()
-        })?;
+        let values = self.list(Self::assigned_value)?;
         self.expect(")")?;
         Ok(values)
     }

@@ -3,7 +3,7 @@
 use vltava_schemas::{Branches, MessageId, SchemaType, Type};
 use vltava_streams::Encoder;
 
-use crate::ast::{Name, TableName};
+use crate::ast::{Expr, Name, TableName};
 use crate::catalog::Catalog;
 use crate::column::ColumnType;
 use crate::declaration::{ANY, Declaration};
@@ -16,6 +16,7 @@ use crate::value::{Arena, Failure, RowWriter, Value};
 
 pub(super) const KEY: &str = "_key";
 pub(super) const TIME: &str = "_time";
+pub(super) const RANDOM_UUID: &str = "gen_random_uuid";
 
 #[derive(Clone, Debug)]
 pub(super) struct TargetColumn {
@@ -48,6 +49,8 @@ pub(super) struct Target {
     pub(super) is_table: bool,
     /// Those of the declaration, or else of the schema. Without either, it may have any.
     pub(super) columns: Vec<TargetColumn>,
+    /// The values of omitted columns. A table without a primary key has one for `_key`.
+    pub(super) defaults: Vec<(TargetColumn, Expr)>,
     /// The columns that cannot be NULL, including the key of a table.
     pub(super) required: Vec<String>,
     /// The names of the primary key, or else `_key`.
@@ -91,19 +94,7 @@ impl Target {
             Ok::<_, SqlError>(found.map(|schema| Encoder::new(schema, MessageId::FIRST)))
         };
         let (key_encoder, value_encoder) = (encoder("key")?, encoder("value")?);
-        let mut columns = Vec::new();
-        for (name, declared) in &table.columns {
-            let to = table.cast_to(declared);
-            let ty = ColumnType::named(&to).unwrap_or(ColumnType::Text);
-            let mut cast = (to.name.text != ANY).then(|| Cast::named(&to)).transpose()?;
-            if let Some(cast) = &mut cast {
-                cast.is_typed = rules.has_typed_values;
-            }
-            let is_limited = rules.has_typed_values
-                && matches!(declared.name.text.as_str(), "varchar" | "character varying");
-            let length_max = declared.args.first().filter(|_| is_limited).map(|it| *it as usize);
-            columns.push(TargetColumn { name: name.clone(), ty, cast, length_max });
-        }
+        let Self { mut columns, mut defaults, .. } = Self::declared(&table, rules)?;
         if columns.is_empty() {
             let fields = value_encoder.as_ref().and_then(Encoder::columns).unwrap_or_default();
             columns.extend(fields.iter().map(|field| {
@@ -120,6 +111,7 @@ impl Target {
             }));
         }
         let key_bytes = table.decoding().and_then(|it| it.key_bytes);
+        let has_own_keys = !is_declared || table.is_derived() || !table.primary_key.is_empty();
         let mut key = table.primary_key;
         if key.is_empty() {
             key.push(KEY.to_owned());
@@ -134,17 +126,58 @@ impl Target {
         let is_table = is_declared || info.is_table || is_compacted;
         let is_plain = is_table && key_encoder.is_none() && key_bytes.is_none();
         let indexed = catalog.index(&topic).filter(|it| is_plain && *it != key).unwrap_or_default();
+        if !has_own_keys && is_plain && indexed.is_empty() {
+            let column = TargetColumn {
+                name: KEY.to_owned(),
+                ty: ColumnType::Text,
+                cast: None,
+                length_max: None,
+            };
+            defaults.push((column, Expr::call(RANDOM_UUID, *span, Vec::new())));
+        }
         let required = key.iter().filter(|_| is_table).cloned().chain(table.not_null).collect();
         Ok(Self {
             topic,
             is_table,
             columns,
+            defaults,
             required,
             key,
             indexed,
             key_bytes,
             key_encoder,
             value_encoder,
+            rules,
+        })
+    }
+
+    /// Only the columns of a declaration, and their defaults.
+    pub(super) fn declared(table: &Declaration, rules: Rules) -> Result<Self, SqlError> {
+        let mut columns = Vec::new();
+        for (name, declared) in &table.columns {
+            let to = table.cast_to(declared);
+            let ty = ColumnType::named(&to).unwrap_or(ColumnType::Text);
+            let mut cast = (to.name.text != ANY).then(|| Cast::named(&to)).transpose()?;
+            if let Some(cast) = &mut cast {
+                cast.is_typed = rules.has_typed_values;
+            }
+            let is_limited = rules.has_typed_values
+                && matches!(declared.name.text.as_str(), "varchar" | "character varying");
+            let length_max = declared.args.first().filter(|_| is_limited).map(|it| *it as usize);
+            columns.push(TargetColumn { name: name.clone(), ty, cast, length_max });
+        }
+        let default = |it: &TargetColumn| Some((it.clone(), table.defaults.get(&it.name)?.clone()));
+        Ok(Self {
+            topic: table.topic.clone(),
+            is_table: true,
+            defaults: columns.iter().filter_map(default).collect(),
+            columns,
+            required: Vec::new(),
+            key: Vec::new(),
+            indexed: Vec::new(),
+            key_bytes: None,
+            key_encoder: None,
+            value_encoder: None,
             rules,
         })
     }

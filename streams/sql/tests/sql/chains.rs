@@ -15,7 +15,8 @@ use vltava_streams::testing::{TestDriver, TestRecord};
 
 use crate::fuzz::cases;
 use crate::run::plan;
-use crate::support::{Cluster, LIMITS, START, values};
+use crate::support::{Cluster, LIMITS, values};
+use crate::writes::staging;
 
 /// Each column but `id` with its type, its values, and expressions and an aggregate that give such a column.
 /// The results of the expressions are wrong if their operands are read as texts, or with another scale.
@@ -356,7 +357,7 @@ fn second_dialect_ignores_a_derived_declaration() {
         let query = plan(&cluster, "SELECT max(term) FROM up");
         let answer = cluster.run(&query, Mode::Answer, LIMITS).unwrap();
         assert_eq!(values(&answer), [format!(r#"{{"max":"{longest}"}}"#)]);
-        let written = Write::new(&insert, &cluster).and_then(|it| it.records(&[], START, 0));
+        let written = Write::new(&insert, &cluster).and_then(|it| it.records(&[], &mut staging()));
         assert_eq!(written.is_err(), has_third_dialect);
     }
 }

@@ -7,6 +7,7 @@ use vltava_sql::{Argument, ColumnType, Declaration, Plan, Signature, parse};
 use vltava_streams::testing::TestRecord;
 
 use crate::support::{Cluster, LIMITS, START, values};
+use crate::writes::staging;
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster { has_third_dialect: true, ..Cluster::default() };
@@ -99,7 +100,7 @@ fn texts_of_a_client_take_the_type_of_uuids_and_of_json() {
 #[test]
 fn writes_normalize_their_keys_and_convert_their_values() {
     let cluster = cluster();
-    let records = |text: &str| Write::new(&statement(text), &cluster)?.records(&[], START, 0);
+    let records = |text: &str| Write::new(&statement(text), &cluster)?.records(&[], &mut staging());
     let id = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11";
     let upper = id.to_uppercase();
     let inserted = records(&format!(

@@ -1,12 +1,13 @@
 //! `INSERT` and `DELETE`, against a model of the rows and against the records of a pipeline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_schemas::SchemaType;
+use vltava_sql::ast::Statement;
 use vltava_sql::run::Mode;
-use vltava_sql::write::{Record, Write};
+use vltava_sql::write::{Record, Staging, Write};
 use vltava_sql::{Argument, ColumnType, Declaration, SqlError, parse};
 use vltava_streams::Timestamp;
 use vltava_streams::testing::TestRecord;
@@ -18,7 +19,11 @@ fn records(cluster: &Cluster, text: &str, texts: &[&str]) -> Result<Vec<Record>,
     let write = Write::new(&statements[0], cluster)?;
     let argument = |(ty, text): (ColumnType, &&str)| Argument { ty, text: Some((*text).into()) };
     let arguments: Vec<_> = write.parameters(&[]).into_iter().zip(texts).map(argument).collect();
-    write.records(&arguments, Timestamp(0), 0)
+    write.records(&arguments, &mut staging())
+}
+
+pub(crate) fn staging() -> Staging {
+    Staging::new(Timestamp(0), [1; 16], 0)
 }
 
 #[test]
@@ -85,7 +90,7 @@ fn only_rows_with_other_keys_are_missed() {
     cluster.declare("CREATE TABLE t (a numeric(4, 2), b timestamptz, PRIMARY KEY (a, b))");
     let statements = parse("INSERT INTO t VALUES (1.5, '2024-01-31T10:00:00+02:00')").unwrap();
     let write = Write::new(&statements[0], &cluster).unwrap();
-    let record = write.records(&[], Timestamp(0), 0).unwrap().remove(0);
+    let record = write.records(&[], &mut staging()).unwrap().remove(0);
     let (key, row) = (record.key.unwrap(), record.value.unwrap());
     assert!(!write.misses(&key, &row));
     assert!(!write.misses(&key, br#"{"a":"1.5","b":"2024-01-31T08:00:00Z"}"#));
@@ -117,12 +122,89 @@ fn time_of_a_schema_has_one_key() {
     }
 }
 
+/// Checks a `CREATE TABLE`, and returns its stored form.
+fn stored(cluster: &Cluster, text: &str) -> Result<String, SqlError> {
+    let Statement::CreateTable(create) = parse(text)?.remove(0) else { panic!("{text}") };
+    Ok(Declaration::in_dialect(&create, cluster)?.to_string())
+}
+
+#[test]
+fn omitted_columns_get_their_defaults_and_rows_get_random_keys() {
+    let mut cluster = Cluster::default();
+    let text = "CREATE TABLE t (a int NOT NULL DEFAULT -1, b text DEFAULT 'it''s' NULL, \
+        c date DEFAULT current_date, d timestamptz DEFAULT CURRENT_TIMESTAMP, \
+        e numeric[] DEFAULT ARRAY[(-1)::numeric(3, 1)], f int, id uuid DEFAULT gen_random_uuid())";
+    let declared = stored(&cluster, text).unwrap();
+    assert_eq!(Declaration::parse(&declared).unwrap().to_string(), declared);
+    cluster.declare(&declared);
+    let mut written = records(&cluster, "INSERT INTO t DEFAULT VALUES", &[]).unwrap();
+    let text = "INSERT INTO t (f, b, a) VALUES (DEFAULT, NULL, 2), (3, DEFAULT, DEFAULT)";
+    written.extend(records(&cluster, text, &[]).unwrap());
+    let rest = r#""c":"1970-01-01","d":"1970-01-01T00:00:00+00:00","e":[-1.0],"id":""#;
+    let starts = [r#""a":-1,"b":"it's""#, r#""b":null,"a":2"#, r#""f":3,"a":-1,"b":"it's""#];
+    let mut uuids = Vec::new();
+    for (record, start) in written.into_iter().zip(starts) {
+        let row = String::from_utf8(record.value.unwrap()).unwrap();
+        let id = row.strip_prefix(&format!("{{{start},{rest}")).unwrap_or_else(|| panic!("{row}"));
+        uuids.extend([id[..36].to_owned(), String::from_utf8(record.key.unwrap()).unwrap()]);
+    }
+    assert!(uuids.iter().all(|it| it.len() == 36 && &it[13..15] == "-4"), "{uuids:?}");
+    // The two statements have one seed.
+    assert_eq!(uuids[2..].iter().collect::<BTreeSet<_>>().len(), 4);
+    let keyed = records(&cluster, "INSERT INTO t (_key) VALUES ('k')", &[]).unwrap();
+    assert_eq!(keyed[0].key, Some(b"k".into()));
+}
+
+#[test]
+fn invalid_defaults_have_sqlstates() {
+    for (column, code) in [
+        ("serial", "0A000"),
+        ("int GENERATED ALWAYS AS IDENTITY", "0A000"),
+        ("int DEFAULT nextval('s')", "0A000"),
+        ("int DEFAULT $1", "0A000"),
+        ("int DEFAULT 1 DEFAULT 2", "42601"),
+        ("int DEFAULT 'x'", "22P02"),
+    ] {
+        let error = stored(&Cluster::default(), &format!("CREATE TABLE t (a {column})"));
+        assert_eq!(error.unwrap_err().state.code(), code, "{column}");
+    }
+    let table = Declaration::parse("CREATE TABLE t (a int DEFAULT 1)").unwrap();
+    assert!(table.has_new_types(), "release 1.1 cannot parse it");
+}
+
+#[test]
+fn long_insert_has_the_records_and_the_errors_of_short_ones() {
+    let mut cluster = Cluster::default();
+    cluster.declare("CREATE TABLE t (a int PRIMARY KEY, b text)");
+    let row = |n: usize| format!("({n}, /* ), */ 'é''),({}'::text)", ";".repeat(n % 90));
+    let rows: Vec<_> = (0..2_500).map(row).collect();
+    let insert = |rows: &[String]| format!("-- seed\nINSERT INTO t VALUES {}", rows.join(", "));
+    let short = rows.chunks(500).flat_map(|it| records(&cluster, &insert(it), &[]).unwrap());
+    let long = insert(&rows);
+    let all = records(&cluster, &format!("{long}, ($1, NULL);"), &["7"]).unwrap();
+    assert_eq!(all[..rows.len()], short.collect::<Vec<_>>());
+    assert_eq!(all[rows.len()].key, Some(b"7".into()));
+    let end = long.lines().last().unwrap().chars().count() as u32;
+    for (rest, code, place) in [
+        (", ('x', '')", "22P02", (2, end + 4)),
+        (",\n (1)", "42601", (3, 3)),
+        (", (1, upper('a'))", "54000", (2, end + 7)),
+        (" RETURNING a", "0A000", (2, end + 2)),
+        ("; SELECT 1", "54000", (2, end + 3)),
+    ] {
+        let SqlError { span, state, .. } =
+            records(&cluster, &format!("{long}{rest}"), &[]).unwrap_err();
+        assert_eq!((state.code(), (span.line, span.column)), (code, place), "{rest}");
+    }
+}
+
 #[test]
 fn plan_does_not_depend_on_not_null() {
     let mut cluster = Cluster::default();
-    cluster.declare("CREATE TABLE t (a int PRIMARY KEY, b int NOT NULL)");
+    cluster.declare("CREATE TABLE t (a int PRIMARY KEY, b int DEFAULT 1 NOT NULL)");
     let plan = cluster.plan(&parse("SELECT b FROM t").unwrap()[0]).unwrap().unwrap();
     assert!(!plan.tables()["t"].to_string().contains("NOT NULL"));
+    assert!(!plan.tables()["t"].has_new_types());
 }
 
 #[test]
