@@ -1,4 +1,4 @@
-//! Commits the records of `INSERT` and `DELETE`: all of them, or none.
+//! Commits the records of SQL statements: all of them, or none.
 //!
 //! A single batch is atomic by itself. For several, this node acts as a transactional producer:
 //!
@@ -6,7 +6,11 @@
 //! begin, with all partitions ─> append the batches of each partition in order ─> end ─> await the markers
 //! ```
 //!
+//! Records that depend on existing rows always get a transaction. It is aborted if it has [conflicts].
+//!
 //! **Invariant:** a transaction is open only during a commit, so no client can hold back the readers.
+
+pub mod conflicts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -32,9 +36,10 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Sequence, Timestamp, TopicId};
 use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
 use vltava_protocol::record::partitioner::partition_of_key;
-use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, TransactionResult};
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, TransactionResult};
 use vltava_sql::write::Record;
 
+use self::conflicts::{ReadKeys, Search};
 use super::Access;
 use super::append::{BATCH_BYTES_MAX, NotCommitted, RECORD_OVERHEAD_BYTES, check_writable};
 use super::transaction::VERIFICATION_MAX;
@@ -133,7 +138,7 @@ pub struct TransactionalProducer<'a> {
 }
 
 impl Access {
-    /// The producer of this caller's `INSERT` and `DELETE` statements.
+    /// The producer of this caller's SQL statements.
     pub fn transactional_producer(&self) -> TransactionalProducer<'_> {
         TransactionalProducer { access: self }
     }
@@ -143,12 +148,22 @@ impl TransactionalProducer<'_> {
     /// Writes the records atomically, with the caller's current permissions. If the future is dropped, a
     /// transaction may stay open until its timeout.
     pub async fn commit(&self, records: Vec<StatementRecords>) -> Result<(), NotCommitted> {
+        self.commit_unless_changed(records, Vec::new()).await
+    }
+
+    /// Like [`Self::commit`], but fails with [`conflicts::CONFLICT`] if another writer has been first to
+    /// write one of the keys that were read.
+    pub async fn commit_unless_changed(
+        &self,
+        records: Vec<StatementRecords>,
+        reads: Vec<ReadKeys>,
+    ) -> Result<(), NotCommitted> {
         let deadline = Instant::now() + PHASE_MAX;
         let mut copies = Vec::new();
         let partitions = self.divide_records(records, &mut copies)?;
         match &partitions[..] {
             [] => Ok(()),
-            [(only, batches)] if batches.len() == 1 => {
+            [(only, batches)] if batches.len() == 1 && reads.is_empty() => {
                 let batch = build(&batches[0], &BatchFields::default(), self.access.clock().now());
                 let topic = self.access.topic(Operation::Write, only.id)?;
                 let offset = topic.append(only.partition, &batch, deadline).await?;
@@ -156,7 +171,7 @@ impl TransactionalProducer<'_> {
                 self.access.note_commit(&[((only.id, only.partition), end)]);
                 Ok(())
             }
-            _ => self.commit_transaction(partitions, deadline).await,
+            _ => self.commit_transaction(partitions, Search::all(reads), deadline).await,
         }
     }
 
@@ -215,6 +230,7 @@ impl TransactionalProducer<'_> {
     async fn commit_transaction(
         &self,
         partitions: Vec<(TransactionPartition, Batches)>,
+        mut searches: Vec<Search>,
         deadline: Instant,
     ) -> Result<(), NotCommitted> {
         check_writable(&self.access.node)?;
@@ -231,6 +247,10 @@ impl TransactionalProducer<'_> {
             .await
             .map_err(|error| NotCommitted { reason: error.to_string(), ..error.code().into() })?;
         self.await_leaders_of_writes(&partitions, deadline).await?;
+        // A transaction that must abort would hold back readers, and be a conflict for other writers.
+        for search in &mut searches {
+            search.advance(self.access, None, deadline).await?;
+        }
         let commits = &self.access.node.commits;
         let permit = self.access.portion(&commits.permits).reserve(1, deadline).await;
         let _permit = permit.map_err(|_| ErrorCode::ConcurrentTransactions)?;
@@ -241,7 +261,16 @@ impl TransactionalProducer<'_> {
 
         let begin = TransactionStep::Begin(partitions.iter().map(|it| it.0.clone()).collect());
         let begun = begin.send(&node, &id, deadline).await.map_err(|it| it.code)?;
-        let appended = self.append_in_transaction(begun, partitions, deadline).await;
+        let appended = async {
+            let ends = self.append_in_transaction(begun, partitions, deadline).await?;
+            for search in &mut searches {
+                search
+                    .advance(self.access, Some((begun.producer, ends.as_slice())), deadline)
+                    .await?;
+            }
+            Ok::<_, NotCommitted>(ends)
+        };
+        let appended = appended.await;
         let end = TransactionStep::End { begun, is_commit: appended.is_ok() };
         let deadline = Instant::now() + PHASE_MAX;
         let ended = end.send(&node, &id, deadline).await;
@@ -414,8 +443,10 @@ fn split(records: Vec<Record>, bytes_max: usize) -> Batches {
 
 fn build(records: &[Record], fields: &BatchFields, now: Timestamp) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, None);
-    for Record { key, value, time, .. } in records {
-        builder.append(time.unwrap_or(now), key.as_deref(), value.as_deref(), &[]);
+    for Record { key, value, time, headers, .. } in records {
+        let headers = headers.iter().map(|(key, value)| Header { key, value: value.as_deref() });
+        let headers: Vec<_> = headers.collect();
+        builder.append(time.unwrap_or(now), key.as_deref(), value.as_deref(), &headers);
     }
     builder.build(fields).expect("nothing is compressed")
 }

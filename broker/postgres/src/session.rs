@@ -13,6 +13,7 @@ mod portal;
 mod settings;
 mod statement;
 mod transaction;
+mod writes;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -123,6 +124,9 @@ impl Session {
         let mut skips = false;
         while let Ok(incoming) = self.connection.read().await {
             self.start_timeout();
+            if !matches!(incoming, Incoming::Message(Message::Sync(_))) {
+                self.report_write();
+            }
             let (handled, ends_batch) = match incoming {
                 Incoming::Message(Message::Sync(_)) => (self.commit_implicit().await, true),
                 _ if skips => continue,
@@ -162,6 +166,7 @@ impl Session {
             Outcome::Empty => self.connection.send(&EmptyQueryResponse::new()),
             Outcome::Suspended => self.connection.send(&PortalSuspended::new()),
             Outcome::Complete(tag) => self.connection.send(&CommandComplete::new(tag)),
+            Outcome::Unreported => {}
         }
     }
 
@@ -178,6 +183,7 @@ impl Session {
         for statement in self.parse_text(&text).await? {
             if let Some(outcome) = last.take() {
                 self.send_outcome(outcome);
+                self.report_write();
                 self.let_others_run().await?;
                 self.connection.await_quota().await;
                 self.start_timeout();

@@ -126,19 +126,21 @@ impl Client {
         Ok(Response { ready: Vec::new().into_iter(), chunks: Some(chunks), _memory: None })
     }
 
-    /// Adds the records of an `INSERT` or a `DELETE` to `writes`, and returns their number. If it fails or is
-    /// dropped, it adds nothing.
+    /// Adds the records of a write to `writes`, and returns the number of its rows and its warnings. If it
+    /// fails or is dropped, it adds nothing.
     pub async fn stage(
         &self,
         prepared: &Arc<Prepared>,
         arguments: Vec<Argument>,
+        options: Options,
         writes: &mut Writes,
-    ) -> Result<u64, SqlError> {
+    ) -> Result<(u64, Vec<String>), SqlError> {
         let prepared = Arc::clone(prepared);
         let buffered = writes.memory;
+        let options = Options { uncommitted: writes.topics(), ..options };
         let staged = self
-            .call(move |session| write::stage(session, &prepared.statement, &arguments, buffered));
-        Ok(writes.push(staged.await?))
+            .call(move |session| write::stage(session, &prepared, &arguments, &options, buffered));
+        writes.add(staged.await?)
     }
 
     /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.

@@ -188,6 +188,11 @@ impl Cursor {
         self.ranges.iter().all(|range| range.next >= range.end)
     }
 
+    /// The offset at which it ends in each partition.
+    pub(super) fn ends(&self) -> Vec<Offset> {
+        self.ranges.iter().map(|range| range.end).collect()
+    }
+
     pub(super) fn partitions(&self) -> i32 {
         self.ranges.len() as i32
     }

@@ -9,6 +9,7 @@ mod capacity;
 mod client;
 mod cursor;
 mod dry_run;
+mod existing;
 mod loan;
 mod locate;
 mod lookup;
@@ -31,7 +32,7 @@ pub use self::client::{Client, Response};
 use self::session::Session;
 pub use self::statements::fresh::{parse_staleness, parse_time};
 pub use self::statements::prepared::{Options, Prepared};
-pub use self::writes::Writes;
+pub use self::writes::{Retries, Writes};
 
 /// What a session needs from the listener that has received its request.
 #[derive(Clone)]

@@ -10,6 +10,7 @@ use vltava_findings::text::plural;
 use vltava_protocol::ids::Offset;
 use vltava_sql::response::{Line, Summary};
 use vltava_sql::run::{Answer, Limits, Mode, Rejected, Row, Run, RunError, Step};
+use vltava_sql::write::{MEMORY_MAX, too_much};
 use vltava_sql::{Plan, Span, SqlError, SqlState};
 
 use super::cursor::{Batches, Cursor};
@@ -44,6 +45,25 @@ pub(super) struct Query {
     place: Option<Arc<Place>>,
     loan: Loan,
     pub(super) delivery: Option<Delivery>,
+    /// For the query of a write, which sends no rows.
+    pub(super) kept: Option<KeptRows>,
+}
+
+/// The rows so far of a query whose answer must have all of them.
+#[derive(Default)]
+pub(super) struct KeptRows {
+    rows: Vec<Row>,
+    bytes: usize,
+}
+
+impl KeptRows {
+    fn add(&mut self, rows: Vec<Row>) -> Result<(), Stop> {
+        for row in rows {
+            self.bytes += size_of::<Row>() + row.value.as_ref().map_or(0, |it| it.get().len());
+            self.rows.push(Row { key: None, ..row });
+        }
+        if self.bytes > MEMORY_MAX { Err(too_much(Span::default()).into()) } else { Ok(()) }
+    }
 }
 
 /// How a prepared query sends its rows. Their number is not limited.
@@ -132,6 +152,7 @@ impl Query {
             place,
             loan,
             delivery: None,
+            kept: None,
         })
     }
 
@@ -195,7 +216,13 @@ impl Query {
                 .warnings
                 .extend(delivery.report(&rejected, answer.rejected_count - self.rejected)?);
         }
-        for input in self.inputs.iter().filter(|_| !self.is_stream) {
+        // A write has waited for the transactions that were open when it began.
+        let warns_of_held = !self.is_stream && self.kept.is_none();
+        if let Some(mut kept) = self.kept {
+            kept.add(answer.rows)?;
+            answer.rows = kept.rows;
+        }
+        for input in self.inputs.iter().filter(|_| warns_of_held) {
             if let Input::Topic(cursor) = input {
                 answer.warnings.extend(cursor.warning());
             }
@@ -265,6 +292,9 @@ impl Query {
             delivery.report(&self.run.take_rejected(), 1)?;
         }
         let rows = self.run.take_rows();
+        if let Some(kept) = &mut self.kept {
+            return kept.add(rows);
+        }
         if rows.is_empty() {
             return Ok(());
         }

@@ -5,6 +5,7 @@ pub(super) mod fresh;
 mod index;
 mod lists;
 pub(super) mod prepared;
+mod reading;
 mod views;
 pub(super) mod write;
 
@@ -122,11 +123,15 @@ impl<'a> Runner<'a> {
                 })
             }
             Statement::CreateView(create) if self.request.dry_run => self.try_view(create),
-            Statement::Insert(_) | Statement::Delete(_) if self.request.dry_run => {
-                self.try_write(statement)
+            _ if statement.is_write() && self.request.dry_run => {
+                statement.writes().iter().try_for_each(|it| self.try_write(it))
             }
             _ if !is_protected(self.session.access()) => Err(unprotected()),
-            Statement::Insert(_) | Statement::Delete(_) => self.write(statement),
+            Statement::Insert(_)
+            | Statement::InsertQuery(_)
+            | Statement::Update(_)
+            | Statement::Delete(_)
+            | Statement::Truncate(_) => self.write(statement),
             Statement::CreatePipeline(create) => return self.create(index, create),
             Statement::DropPipeline { name, if_exists } => {
                 if let Some(question) = self.confirm_drop(index, &[&name.text])? {

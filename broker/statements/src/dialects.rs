@@ -22,14 +22,16 @@ impl SqlAccess<'_> {
         statement: &ast::Statement,
         chosen: Option<u16>,
     ) -> Result<u16, SqlError> {
-        use ast::Statement::{CreatePipeline, Delete, Describe, Explain, Insert, Select};
+        use ast::Statement::{CreatePipeline, Describe, Explain, Select};
         match (statement, chosen) {
             (Explain(explained), _) => self.dialect_of(explained, chosen),
             (CreatePipeline(create), _) => {
                 let old = self.metadata().visible_statement(&create.name.text).map(|it| it.dialect);
                 Ok(self.dialect_for(create, old))
             }
-            (Select { .. } | Describe(_) | Insert(_) | Delete(_), Some(chosen)) => {
+            (_, Some(chosen))
+                if matches!(statement, Select { .. } | Describe(_)) || statement.is_write() =>
+            {
                 if chosen > SECOND_DIALECT
                     && self.node().metadata.image().version < ClusterVersion::V7
                 {

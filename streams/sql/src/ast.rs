@@ -4,7 +4,7 @@
 
 mod write;
 
-pub use self::write::RowsText;
+pub use self::write::{InsertQuery, RowsText, Update};
 use crate::error::Span;
 
 /// A name, with its case as it was written.
@@ -118,7 +118,11 @@ pub enum Statement {
     ShowTopics,
     Describe(TableName),
     Insert(Insert),
+    InsertQuery(InsertQuery),
+    Update(Update),
     Delete(Delete),
+    /// `TRUNCATE table, …`, as a [`Statement::Delete`] for each table.
+    Truncate(Vec<Statement>),
     /// Of a `CREATE PIPELINE` or a `SELECT`.
     Explain(Box<Statement>),
     Select {
@@ -220,11 +224,13 @@ pub struct Insert {
     pub more_rows: Vec<RowsText>,
 }
 
-/// `DELETE FROM table [alias] [WHERE filter]`
+/// `DELETE FROM table [alias] [USING relations] [WHERE filter]`
 #[derive(Clone, Debug, PartialEq)]
 pub struct Delete {
     pub table: TableName,
     pub alias: Option<Name>,
+    /// The other relations, of which the first follows a comma.
+    pub joins: Vec<Join>,
     pub filter: Option<Expr>,
 }
 

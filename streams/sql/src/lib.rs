@@ -29,7 +29,7 @@
 //! compile                both together: what a statement reads, writes and keeps
 //! view                   checks the definition of a plain view
 //! run                    runs a plan in memory, over records that the caller reads
-//! write                  the records of INSERT and DELETE
+//! write                  the records of INSERT, UPDATE and DELETE
 //! ```
 
 #![warn(missing_docs)]

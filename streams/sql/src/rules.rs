@@ -192,7 +192,7 @@ impl Declaration {
         if table.has_new_types() && !rules.has_typed_values {
             let message =
                 "a table needs dialect 3 for DEFAULT, arrays, checked UUIDs and the type any";
-            let help = "write jsonb or text without a default, or select dialect 3 with the setting sql.dialect";
+            let help = "write jsonb or text, and no default, or select dialect 3 with sql.dialect";
             return Err(
                 SqlError::new(span, message, help).with_state(SqlState::FeatureNotSupported)
             );

@@ -49,7 +49,7 @@ mod scanner;
 mod threads;
 
 use calls::Calls;
-pub use describe::{Describer, Description, Field};
+pub use describe::{Describer, Description, Field, each_placed};
 pub use error::RunError;
 pub use fields::{FieldCheck, SECONDS_AS_MILLIS, Sampler};
 use inputs::{Inputs, Next};

@@ -39,7 +39,7 @@ mod write;
 
 pub use long_insert::INSERT_BYTES_MAX;
 pub(crate) use long_insert::parse_rows;
-pub(crate) use query::select_all_of;
+pub(crate) use query::{query_of, select_all_of};
 pub use tokens::{TEXT_BYTES_MAX, is_complete};
 
 /// The words of the dialect, for completion.
@@ -54,6 +54,7 @@ pub const KEYWORDS: &[&str] = &[
     "TUMBLE", "UNION ALL", "UNNEST", "WHEN", "WHERE", "WITH", "WORKER",
     "EXCEPT", "EXISTS", "INTERSECT", "LATERAL", "PRIMARY KEY", "QUALIFY", "USING", "WINDOW", "WITHIN GROUP",
     "FLUSH", "REFRESH",
+    "DEFAULT", "DELETE FROM", "SET", "TRUNCATE", "UPDATE", "VALUES",
     "CASCADE", "MATERIALIZED VIEW", "RENAME TO", "VIEW",
 ];
 

@@ -1,6 +1,8 @@
-//! Turns `INSERT … VALUES` and `DELETE` into records.
+//! Turns `INSERT`, `UPDATE` and `DELETE` into records.
 
+mod change;
 mod keys;
+mod reading;
 mod staging;
 mod target;
 
@@ -9,10 +11,13 @@ use std::collections::BTreeSet;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_streams::Timestamp;
 
+pub use self::change::Encoders;
 use self::keys::Choices;
+use self::reading::Reading;
+pub use self::reading::{Position, Selection};
 pub use self::staging::Staging;
 use self::target::{KEY, RANDOM_UUID, TIME, Target, TargetColumn};
-use crate::ast::{Delete, Expr, ExprKind, Insert, Name, RowsText, Statement, TableName};
+use crate::ast::{Delete, Expr, ExprKind, Insert, Name, RowsText, Statement, TableName, Update};
 use crate::catalog::Catalog;
 use crate::column::{Argument, ColumnType, Shape};
 use crate::declaration::Declaration;
@@ -28,9 +33,14 @@ use crate::value::{Arena, Failure, OwnedValue, Value, record_key, with_arena};
 pub const MEMORY_MAX: usize = 16 << 20;
 /// The work that is counted for each byte of a compiled regular expression.
 const WORK_PER_REGEX_BYTE: usize = 32;
+/// An upper bound for the framing of a header in a batch.
+const HEADER_OVERHEAD_BYTES: usize = 10;
+
+/// The name and the value of a header.
+pub type Header = (Vec<u8>, Option<Vec<u8>>);
 
 /// A record that a statement writes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
     /// Each record of a table has a key.
     pub key: Option<Vec<u8>>,
@@ -38,23 +48,35 @@ pub struct Record {
     pub value: Option<Vec<u8>>,
     /// `None` stands for the time of the commit.
     pub time: Option<Timestamp>,
+    /// Those of the record that an `UPDATE` replaces.
+    pub headers: Box<[Header]>,
     /// The partitions that are known to have its key. A commit writes all records of the key to these.
     pub partitions: Vec<PartitionIndex>,
 }
 
 impl Record {
-    /// The length of its key and its value.
+    /// A copy of an existing record, without its time.
+    pub fn of(record: &vltava_protocol::record::Record<'_>) -> Self {
+        let headers =
+            record.headers.iter().map(|it| (it.key.to_vec(), it.value.map(<[u8]>::to_vec)));
+        let [key, value] = [record.key, record.value].map(|it| it.map(<[u8]>::to_vec));
+        Self { key, value, headers: headers.collect(), ..Self::default() }
+    }
+
+    /// The length of its key, its value and its headers.
     pub fn bytes(&self) -> usize {
-        self.key.iter().chain(&self.value).map(Vec::len).sum()
+        let headers = self.headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
+        let parts: usize = self.key.iter().chain(&self.value).chain(headers).map(Vec::len).sum();
+        parts + self.headers.len() * HEADER_OVERHEAD_BYTES
     }
 
     /// The bytes that it takes in a buffer, with an allowance for its allocations.
     pub fn memory(&self) -> usize {
-        self.bytes() + 2 * size_of::<Self>()
+        self.bytes() + 2 * size_of::<Self>() + size_of_val(&*self.headers)
     }
 }
 
-/// An `INSERT` or a `DELETE` whose names are resolved.
+/// An `INSERT`, an `UPDATE` or a `DELETE` whose names are resolved.
 #[derive(Debug)]
 pub struct Write<'s> {
     span: Span,
@@ -68,6 +90,7 @@ pub struct Write<'s> {
 enum Rows<'s> {
     Inserted(&'s [Vec<Expr>], &'s [RowsText]),
     Deleted(Vec<Vec<Choices<'s>>>),
+    Read(Box<Reading<'s>>),
 }
 
 impl<'s> Write<'s> {
@@ -75,7 +98,9 @@ impl<'s> Write<'s> {
     pub fn new(statement: &'s Statement, catalog: &dyn Catalog) -> Result<Self, SqlError> {
         match statement {
             Statement::Insert(it) => Self::of_insert(it, Target::new(&it.table, catalog)?),
-            Statement::Delete(it) => Self::of_delete(it, Target::new(&it.table, catalog)?),
+            Statement::InsertQuery(it) => Self::of_query(it, Target::new(&it.table, catalog)?),
+            Statement::Update(it) => Self::of_change(&it.rows, Some(it), catalog),
+            Statement::Delete(it) => Self::of_change(it, None, catalog),
             _ => Err(SqlError::new(Span::default(), "this statement writes no rows", "")),
         }
     }
@@ -115,22 +140,24 @@ impl<'s> Write<'s> {
         Ok(())
     }
 
-    fn of_delete(delete: &'s Delete, target: Target) -> Result<Self, SqlError> {
-        let span = delete.table.span;
-        let unsupported = |message: &str, help: &str| {
-            SqlError::new(span, message, help).with_state(SqlState::FeatureNotSupported)
-        };
+    /// An `UPDATE` of the rows that `delete` chooses, or else that statement itself.
+    fn of_change(
+        delete: &'s Delete,
+        update: Option<&'s Update>,
+        catalog: &dyn Catalog,
+    ) -> Result<Self, SqlError> {
+        let (span, target) = (delete.table.span, Target::new(&delete.table, catalog)?);
         if !target.is_table {
             let help = "if its keys identify rows, declare it with CREATE TABLE";
-            return Err(unsupported("the records of a stream cannot be deleted", help));
+            let error = SqlError::new(span, "the records of a stream cannot be changed", help);
+            return Err(error.with_state(SqlState::FeatureNotSupported));
         }
-        let rows = keys::alternatives(delete, &target).ok_or_else(|| {
-            let help = format!("write WHERE {} = …, or use IN", target.key.join(" = … AND "));
-            unsupported("DELETE needs a condition on the whole key, and on nothing else", &help)
-        })?;
-        let column = |text: &String| target.column(&Name { text: text.clone(), span });
-        let columns = target.key.iter().map(column).collect::<Result<_, _>>()?;
-        Ok(Self { span, target, columns, rows: Rows::Deleted(rows) })
+        // A condition on the whole key, and on nothing else, needs no rows.
+        let Some(rows) = keys::alternatives(delete, &target, false).filter(|_| update.is_none())
+        else {
+            return Self::of_rows(delete, update, target, catalog);
+        };
+        Ok(Self { span, columns: target.key_columns(span)?, target, rows: Rows::Deleted(rows) })
     }
 
     /// The topic that it writes.
@@ -152,7 +179,8 @@ impl<'s> Write<'s> {
     pub fn has_new_keys(&self) -> bool {
         let Self { target, columns, .. } = self;
         target.defaults.iter().any(|(TargetColumn { name, .. }, default)| {
-            default.plain_call() == Some(RANDOM_UUID)
+            !self.changes_rows()
+                && default.plain_call() == Some(RANDOM_UUID)
                 && target.key.contains(name)
                 && columns.iter().all(|it| it.name != *name)
         })
@@ -170,7 +198,8 @@ impl<'s> Write<'s> {
         own.ok().flatten().is_some_and(|own| own != key)
     }
 
-    /// The types of its parameters: those that are `given`, or else those of their casts or columns.
+    /// Unless it [reads](Self::reads), the types of its parameters: those that are `given`, or else those of
+    /// their casts or columns.
     pub fn parameters(&self, given: &[Option<ColumnType>]) -> Vec<ColumnType> {
         let mut types = given.to_vec();
         match &self.rows {
@@ -194,11 +223,12 @@ impl<'s> Write<'s> {
                     }
                 }
             }
+            Rows::Read(_) => panic!("a query has its own parameters"),
         }
         types.into_iter().map(|ty| ty.unwrap_or(ColumnType::Text)).collect()
     }
 
-    /// Computes a record for each row, or for each distinct key.
+    /// Unless it [reads](Self::reads), computes a record for each row, or for each distinct key.
     pub fn records(
         &self,
         arguments: &[Argument],
@@ -223,9 +253,10 @@ impl<'s> Write<'s> {
                 }
                 Rows::Deleted(rows) => {
                     let mut keys = BTreeSet::new();
-                    rows.iter().try_for_each(|row| run.delete(row, &mut keys))?;
+                    rows.iter().try_for_each(|row| run.delete(&self.columns, row, &mut keys))?;
                     Ok(keys.into_iter().map(tombstone).collect())
                 }
+                Rows::Read(_) => panic!("its records come from a query"),
             }
         })
     }
@@ -305,41 +336,64 @@ impl<'a> Execution<'a> {
         span: Span,
     ) -> Result<Record, SqlError> {
         let target = &self.write.target;
-        for (column, default) in &target.defaults {
-            if fields.iter().all(|it| it.0 != column.name) {
+        self.add_defaults(&mut fields, &|_| true, span)?;
+        let field = |name: &str| fields.iter().find(|it| it.0 == name).map(|it| it.1);
+        let key: Vec<_> = target.key.iter().map(|it| field(it).unwrap_or(Value::Null)).collect();
+        if let Some(name) = target.required.iter().find(|it| field(it).is_none_or(Value::is_null)) {
+            return Err(not_null(name, span));
+        }
+        let indexed: Vec<_> =
+            target.indexed.iter().map(|it| field(it).unwrap_or(Value::Null)).collect();
+        self.check_index(&indexed, &key, span)?;
+        let time = field(TIME).map(|it| self.timestamp(it)).transpose().map_err(failed_at(span))?;
+        fields.retain(|(name, _)| ![KEY, TIME].contains(name));
+        let key = target.encode_key(&key, self.arena).map_err(failed_at(span))?;
+        let value = target.encode_value(fields, self.arena).map_err(failed_at(span))?;
+        self.count(Record { key, value: Some(value), time, ..Record::default() })
+    }
+
+    /// Adds the defaults of the `wanted` columns that have no value yet.
+    fn add_defaults(
+        &mut self,
+        fields: &mut Vec<(&'a str, Value<'a>)>,
+        wanted: &dyn Fn(&str) -> bool,
+        span: Span,
+    ) -> Result<(), SqlError> {
+        for (column, default) in &self.write.target.defaults {
+            if wanted(&column.name) && fields.iter().all(|it| it.0 != column.name) {
                 // The place of a default is in its declaration.
                 let value = self.value(column, default).map_err(|it| SqlError { span, ..it })?;
                 fields.push((&column.name, value));
             }
         }
-        let field = |name: &str| fields.iter().find(|it| it.0 == name).map(|it| it.1);
-        let key: Vec<_> = target.key.iter().map(|it| field(it).unwrap_or(Value::Null)).collect();
-        if let Some(name) = target.required.iter().find(|it| field(it).is_none_or(Value::is_null)) {
-            let message = format!("{name} cannot be NULL");
-            let help = "a row needs its NOT NULL columns, and its PRIMARY KEY or else _key";
-            return Err(SqlError::new(span, message, help).with_state(SqlState::NotNullViolation));
-        }
-        let indexed: Vec<_> =
-            target.indexed.iter().map(|it| field(it).unwrap_or(Value::Null)).collect();
+        Ok(())
+    }
+
+    fn check_index(
+        &self,
+        indexed: &[Value<'a>],
+        key: &[Value<'a>],
+        span: Span,
+    ) -> Result<(), SqlError> {
+        let target = &self.write.target;
         // Such a row would fail each scan of the table.
         if !indexed.is_empty()
-            && let Some(expected) = record_key(&indexed, self.arena).map_err(failed_at(span))?
-            && record_key(&key, self.arena).map_err(failed_at(span))? != Some(expected)
+            && let Some(expected) = record_key(indexed, self.arena).map_err(failed_at(span))?
+            && record_key(key, self.arena).map_err(failed_at(span))? != Some(expected)
         {
             let names = target.indexed.join(", ");
             let message = format!("the key is not the value of ({names}), as the index requires");
             let help = "declare those columns as the PRIMARY KEY, or drop the index";
             return Err(SqlError::new(span, message, help).with_state(SqlState::DataException));
         }
-        let in_utc = |time: Value<'a>| {
-            let micros = time.to_time().and_then(Value::micros);
-            micros.filter(|_| target.rules.has_typed_values).map_or(time, Value::Instant)
-        };
-        let time = field(TIME).map(in_utc).map(timestamp).transpose().map_err(failed_at(span))?;
-        fields.retain(|(name, _)| ![KEY, TIME].contains(name));
-        let key = target.encode_key(&key, self.arena).map_err(failed_at(span))?;
-        let value = target.encode_value(fields, self.arena).map_err(failed_at(span))?;
-        self.count(Record { key, value: Some(value), time, partitions: Vec::new() })
+        Ok(())
+    }
+
+    /// The timestamp of a record, from the value of `_time`.
+    fn timestamp(&self, time: Value<'a>) -> Result<Timestamp, Failure> {
+        let micros = time.to_time().and_then(Value::micros);
+        let in_utc = micros.filter(|_| self.write.target.rules.has_typed_values);
+        timestamp(in_utc.map_or(time, Value::Instant))
     }
 
     /// The cast of `expr` to the type of its column. It rejects the types that PostgreSQL does not assign.
@@ -377,10 +431,11 @@ impl<'a> Execution<'a> {
 
     fn delete(
         &mut self,
+        columns: &[TargetColumn],
         row: &[Choices<'_>],
         deleted: &mut BTreeSet<Vec<u8>>,
     ) -> Result<(), SqlError> {
-        let Write { target, columns, span, .. } = self.write;
+        let Write { target, span, .. } = self.write;
         let mut values = Vec::new();
         for (column, choices) in columns.iter().zip(row) {
             let mut equal = Vec::new();
@@ -419,9 +474,7 @@ impl<'a> Execution<'a> {
         if self.staging.memory <= MEMORY_MAX {
             return Ok(record);
         }
-        let message = format!("a transaction can write at most {} MiB", MEMORY_MAX >> 20);
-        let error = SqlError::new(self.write.span, message, "commit fewer rows at a time");
-        Err(error.with_state(SqlState::ProgramLimitExceeded))
+        Err(too_much(self.write.span))
     }
 }
 
@@ -470,7 +523,20 @@ impl Scope for Execution<'_> {
 }
 
 fn tombstone(key: Vec<u8>) -> Record {
-    Record { key: Some(key), value: None, time: None, partitions: Vec::new() }
+    Record { key: Some(key), ..Record::default() }
+}
+
+fn not_null(name: &str, span: Span) -> SqlError {
+    let help = "a row needs its NOT NULL columns, and its PRIMARY KEY or else _key";
+    SqlError::new(span, format!("{name} cannot be NULL"), help)
+        .with_state(SqlState::NotNullViolation)
+}
+
+/// The error for records beyond [`MEMORY_MAX`].
+pub fn too_much(span: Span) -> SqlError {
+    let message = format!("a transaction can write at most {} MiB", MEMORY_MAX >> 20);
+    SqlError::new(span, message, "commit fewer rows at a time")
+        .with_state(SqlState::ProgramLimitExceeded)
 }
 
 fn failed_at(span: Span) -> impl Fn(Failure) -> SqlError {

@@ -247,7 +247,11 @@ pub(super) fn missing(topic: &str) -> SqlError {
 
 pub(super) fn not_finalized() -> SqlError {
     let help = "upgrade all nodes, and run `vltava cluster finalize`";
-    error(SqlState::FeatureNotSupported, "FLUSH needs cluster version 7".to_owned(), help)
+    error(
+        SqlState::FeatureNotSupported,
+        "FLUSH, and a write that reads, need cluster version 7".to_owned(),
+        help,
+    )
 }
 
 fn plural(count: u64, noun: &str) -> String {

@@ -42,6 +42,9 @@ impl Session {
             }
             Command::Sql(prepared) => {
                 let rows = self.change(prepared, portal).await?;
+                if self.transaction.unreported.is_some() {
+                    return Ok(Outcome::Unreported);
+                }
                 (0, command_tag(&prepared.statement, rows))
             }
         };
@@ -66,10 +69,8 @@ impl Session {
             return Err(error(SqlState::ReadOnlySqlTransaction, message, "").into());
         }
         let arguments = portal.take_arguments()?;
-        if matches!(prepared.statement, Statement::Insert(_) | Statement::Delete(_)) {
-            let work =
-                Box::pin(self.client.stage(prepared, arguments, &mut self.transaction.writes));
-            return Ok(wait(&mut self.connection, self.deadline, work).await??);
+        if prepared.statement.is_write() {
+            return self.write(prepared, arguments).await;
         }
         let mut response = self.start(prepared, arguments).await?;
         // Only a materialized view can be canceled. Any other change might take effect all the same.
@@ -188,9 +189,11 @@ impl Session {
     }
 }
 
-fn command_tag(statement: &Statement, rows: u64) -> String {
+pub(super) fn command_tag(statement: &Statement, rows: u64) -> String {
     let words = match statement {
-        Statement::Insert(_) => return format!("INSERT 0 {rows}"),
+        Statement::Insert(_) | Statement::InsertQuery(_) => return format!("INSERT 0 {rows}"),
+        Statement::Update(_) => return format!("UPDATE {rows}"),
+        Statement::Truncate(_) => "TRUNCATE TABLE",
         Statement::Delete(_) => return format!("DELETE {rows}"),
         Statement::Explain(_) => "EXPLAIN",
         Statement::CreatePipeline(create) if create.view.is_some() => "CREATE MATERIALIZED VIEW",

@@ -48,6 +48,8 @@ pub(super) enum Outcome {
     Suspended,
     /// With the command tag.
     Complete(String),
+    /// Its tag [waits](super::writes) for the commit, or for the next statement.
+    Unreported,
 }
 
 impl Portal {

@@ -9,12 +9,14 @@ use vltava_sql::ast::{Assignment, SessionStatement};
 use vltava_sql::{SqlError, SqlState};
 
 use super::settings::Snapshot;
+use super::writes::Unreported;
 use super::{Session, Stop, error};
 
 pub(super) struct Transaction {
     /// `Idle` if it is implicit.
     pub(super) status: TransactionStatus,
     pub(super) writes: Writes,
+    pub(super) unreported: Option<Unreported>,
     /// The number of its statements that a rollback cannot undo.
     pub(super) lasting_changes: u64,
     start: Mark,
@@ -42,6 +44,7 @@ impl Transaction {
         Self {
             status: TransactionStatus::Idle,
             writes: Writes::default(),
+            unreported: None,
             lasting_changes: 0,
             start: Mark { settings, opened, writes: 0, lasting_changes: 0 },
             savepoints: Vec::new(),
@@ -96,6 +99,9 @@ impl Session {
 
     pub(super) async fn commit_implicit(&mut self) -> Result<(), Stop> {
         if self.transaction.status == TransactionStatus::Idle {
+            if self.transaction.unreported.is_some() {
+                Box::pin(self.commit_unreported()).await?;
+            }
             self.commit().await
         } else {
             Ok(())

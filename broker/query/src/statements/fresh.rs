@@ -30,7 +30,7 @@ impl<'a> Runner<'a> {
     }
 
     /// The topics that the client's open transaction has written.
-    fn uncommitted(&self) -> &'a [TopicId] {
+    pub(super) fn uncommitted(&self) -> &'a [TopicId] {
         self.execution.map_or_default(|it| it.options.uncommitted.as_slice())
     }
 

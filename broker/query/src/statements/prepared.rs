@@ -117,8 +117,13 @@ pub(crate) fn prepare(
         prepared.columns.get_or_insert_with(|| signature.columns.clone());
         prepared.signature = signature;
     }
-    if matches!(prepared.statement, Statement::Insert(_) | Statement::Delete(_)) {
-        prepared.parameters = runner.bind_write(&prepared.statement)?.parameters(types);
+    if prepared.statement.written_table().is_some() {
+        let write = runner.bind_write(&prepared.statement)?;
+        prepared.parameters = if write.reads() {
+            runner.bind(&|topics| write.parameters_of_query(types, now, topics))?
+        } else {
+            write.parameters(types)
+        };
     }
     Ok(prepared)
 }

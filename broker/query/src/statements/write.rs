@@ -1,7 +1,8 @@
-//! Runs `INSERT` and `DELETE`. Each execution binds again, and so uses the current declaration and schemas.
+//! Runs the writes of rows. Each execution binds again, and so uses the current declaration and schemas.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -15,48 +16,55 @@ use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicId;
-use vltava_sql::ast::{Delete, Insert, Statement, TableName};
+use vltava_sql::ast::{Statement, TableName};
 use vltava_sql::response::{Line, Request};
 use vltava_sql::run::Describer;
 use vltava_sql::write::{Record, Staging, Write};
 use vltava_sql::{Argument, Catalog, Span, SqlError, SqlState};
 
+use super::prepared::{Execution, Options, Prepared};
 use super::{Runner, unprotected};
 use crate::cursor::Cursor;
 use crate::locate::locate;
 use crate::sample_cache::SampleKey;
 use crate::session::{ADMISSION_WAIT, Session, Stop};
-use crate::writes::{Staged, Writes};
+use crate::writes::{Retries, Staged, Writes};
 
 /// The newest records of a table whose keys are checked.
 const CHECKED_RECORDS: u64 = 100;
 /// Larger records do not wait for memory, because they already take it.
 const WAITING_BYTES_MAX: usize = 256 << 10;
+/// An estimate of the memory for a key that a statement has read, without its bytes.
+const READ_KEY_BYTES: usize = 96;
 
 /// Computes the records of a statement. `buffered` is the memory of the transaction's earlier ones.
 pub(crate) fn stage(
     session: &mut Session,
-    statement: &Statement,
+    prepared: &Prepared,
     arguments: &[Argument],
+    options: &Options,
     buffered: usize,
-) -> Result<Staged, Stop> {
+) -> Result<Vec<Staged>, Stop> {
     if !is_protected(session.access()) {
         return Err(unprotected());
     }
-    Runner::new(session, &Request::default()).stage(statement, arguments, buffered)
+    let request = Request::default();
+    let Prepared { statement, signature, lookup, .. } = prepared;
+    let execution = Some(Execution { signature, lookup, arguments, options });
+    let mut runner =
+        Runner { execution, tolerance: options.tolerance, ..Runner::new(session, &request) };
+    runner.topics.settings = Arc::clone(&options.settings);
+    runner.stage_all(statement, arguments, buffered)
 }
 
 impl Runner<'_> {
     pub(super) fn bind_write<'s>(&mut self, statement: &'s Statement) -> Result<Write<'s>, Stop> {
         self.select_dialect(statement)?;
-        if let Statement::Insert(Insert { table, .. }) | Statement::Delete(Delete { table, .. }) =
-            statement
-        {
+        if let Some(table) = statement.written_table() {
             self.check_not_view(table)?;
         }
         let bound = self.try_bind(&|topics| Write::new(statement, topics))?;
-        if let Statement::Insert(Insert { table, .. }) | Statement::Delete(Delete { table, .. }) =
-            statement
+        if let Some(table) = statement.written_table()
             && bound.as_ref().is_err_and(|error| error.state == SqlState::UndefinedTable)
         {
             let topic = Resource::Topic(table.text.as_str().into());
@@ -67,18 +75,52 @@ impl Runner<'_> {
 
     /// Runs a statement as its own transaction.
     pub(super) fn write(&mut self, statement: &Statement) -> Result<(), Stop> {
-        let mut writes = Writes::default();
-        let rows = writes.push(self.stage(statement, &[], 0)?);
-        self.session.complete(writes.commit(self.session.access()))??;
-        self.say(summary(statement, rows))
+        let mut retries = Retries::default();
+        loop {
+            let parts = self.stage_all(statement, &[], 0)?;
+            let reads = parts.iter().any(|it| it.reads.is_some());
+            let mut writes = Writes::default();
+            let (rows, warnings) = writes.add(parts)?;
+            if let Err(error) = self.session.complete(writes.commit(self.session.access()))? {
+                self.session.sleep(retries.pause_after(error)?)?;
+                continue;
+            }
+            warnings.into_iter().try_for_each(|it| self.session.send_owned(Line::Warning(it)))?;
+            return self.say(summary(statement, rows, reads));
+        }
+    }
+
+    /// Computes the records for each table of a statement. A read that compaction overtakes is repeated.
+    fn stage_all(
+        &mut self,
+        statement: &Statement,
+        arguments: &[Argument],
+        mut buffered: usize,
+    ) -> Result<Vec<Staged>, Stop> {
+        let (mut parts, mut retries) = (Vec::new(), Retries::default());
+        while let Some(part) = statement.writes().get(parts.len()) {
+            match self.stage(part, arguments, buffered) {
+                Ok(staged) => {
+                    buffered += staged.memory.amount();
+                    parts.push(staged);
+                }
+                Err(Stop::Failed(error)) => self.session.sleep(retries.pause_after(error)?)?,
+                Err(stop) => return Err(stop),
+            }
+        }
+        Ok(parts)
     }
 
     pub(super) fn try_write(&mut self, statement: &Statement) -> Result<(), Stop> {
         let write = self.bind_write(statement)?;
         let now = self.session.access().clock().now();
+        if write.reads() {
+            self.bind(&|topics| write.select(&[], now, topics))?;
+            return self.say(format!("{} is not changed in a dry run", write.topic()));
+        }
         let staging = &mut Staging::new(now, random(), 0);
         let records = self.session.prepare(|| write.records(&[], staging))??;
-        let done = summary(statement, records.len() as u64);
+        let done = summary(statement, records.len() as u64, false);
         if self.session.prepare(|| self.topics.write(write.topic(), records, now))? {
             self.say(format!("{done} for this dry run"))
         } else {
@@ -116,15 +158,24 @@ impl Runner<'_> {
         let image = topic.image().map_err(deleted)?;
         let topic = image.id;
         let staging = &mut Staging::new(access.clock().now(), random(), buffered);
-        // With an index on the primary key, a row with another key already fails each scan.
-        let primary_key = self.topics.declaration(name).ok().flatten().map(|it| it.primary_key);
-        if write.has_primary_key() && self.topics.index(name) != primary_key {
-            self.check_newest_keys(&write, topic)?;
+        if write.makes_keys() {
+            self.check_keys(&write, topic)?;
         }
-        let mut records = self.session.prepare(|| write.records(arguments, staging))??;
+        let (mut records, reads) = if write.reads() {
+            let (records, reads) = self.read_for_write(&write, topic, arguments, staging)?;
+            (records, Some(Box::new(reads)))
+        } else {
+            (self.session.prepare(|| write.records(arguments, staging))??, None)
+        };
         records.shrink_to_fit();
 
-        let bytes = size_of::<Staged>() + records.iter().map(Record::memory).sum::<usize>();
+        let read = reads.as_ref().and_then(|it| it.keys.as_ref());
+        let read_bytes = read.map_or(0, |read| {
+            let keys = read.keys.keys().map(|key| key.len() + READ_KEY_BYTES);
+            size_of_val(read.starts.as_slice()) + keys.sum::<usize>()
+        });
+        let bytes =
+            size_of::<Staged>() + read_bytes + records.iter().map(Record::memory).sum::<usize>();
         let wait = if bytes <= WAITING_BYTES_MAX { ADMISSION_WAIT } else { Duration::ZERO };
         let pool = access.memory(Use::Queries);
         let memory = self.session.wait(pool.reserve(bytes, Instant::now() + wait))?;
@@ -134,13 +185,26 @@ impl Runner<'_> {
             failed(message, "commit fewer rows at a time, or try again", SqlState::OutOfMemory)
         })?;
         let count = image.partitions.len() as i32;
-        if write.is_table() && (count > 1 && !write.has_new_keys() || write.has_key_schema()) {
+        let may_be_elsewhere = count > 1 && !write.has_new_keys() || write.has_key_schema();
+        if write.is_table() && may_be_elsewhere && !records.is_empty() {
             locate(self.session, &write, count, &mut records)?;
         }
         let written =
             |it: &Record| (it.bytes() + RECORD_OVERHEAD_BYTES) * it.partitions.len().max(1);
         self.session.charge_write(records.iter().map(written).sum());
-        Ok(Staged { topic, partition_count: write.is_table().then_some(count), records, memory })
+        let partition_count = write.is_table().then_some(count);
+        Ok(Staged { topic, partition_count, records, memory, reads })
+    }
+
+    /// Checks that the rows of a table have the keys that a statement makes.
+    pub(super) fn check_keys(&mut self, write: &Write<'_>, topic: TopicId) -> Result<(), Stop> {
+        let name = write.topic();
+        // With an index on the primary key, a row with another key already fails each scan.
+        let primary_key = self.topics.declaration(name).ok().flatten().map(|it| it.primary_key);
+        if write.has_primary_key() && self.topics.index(name) != primary_key {
+            self.check_newest_keys(write, topic)?;
+        }
+        Ok(())
     }
 
     /// Fails if producers use other keys than the primary key, because the statement would miss their rows.
@@ -222,10 +286,12 @@ impl Runner<'_> {
     }
 }
 
-fn summary(statement: &Statement, rows: u64) -> String {
-    if matches!(statement, Statement::Insert(_)) {
-        format!("{} inserted", plural(rows, "row"))
-    } else {
-        format!("{} deleted", plural(rows, "key"))
+fn summary(statement: &Statement, rows: u64, reads: bool) -> String {
+    match statement {
+        Statement::Insert(_) | Statement::InsertQuery(_) => {
+            format!("{} inserted", plural(rows, "row"))
+        }
+        Statement::Update(_) => format!("{} updated", plural(rows, "row")),
+        _ => format!("{} deleted", plural(rows, if reads { "row" } else { "key" })),
     }
 }

@@ -1,6 +1,6 @@
 //! The parts of the statements that write rows.
 
-use super::{Expr, ExprKind};
+use super::{Delete, Expr, ExprKind, Insert, Name, Query, Statement, TableName};
 use crate::error::Span;
 
 /// The name of the call that stands for the keyword `DEFAULT`. Those of functions are in lower case.
@@ -15,6 +15,45 @@ pub struct RowsText {
     pub(crate) text: String,
     /// Its start in the text of the statement.
     pub(crate) start: Span,
+}
+
+/// `INSERT INTO table [(columns)] query`
+#[derive(Clone, Debug, PartialEq)]
+pub struct InsertQuery {
+    pub table: TableName,
+    pub columns: Vec<Name>,
+    pub query: Query,
+}
+
+/// `UPDATE table [alias] SET column = value, … [FROM relations] [WHERE filter]`
+#[derive(Clone, Debug, PartialEq)]
+pub struct Update {
+    /// It chooses its rows as this would.
+    pub rows: Delete,
+    pub assignments: Vec<(Name, Expr)>,
+}
+
+impl Statement {
+    /// Whether it writes rows.
+    pub fn is_write(&self) -> bool {
+        matches!(self, Self::Truncate(_)) || self.written_table().is_some()
+    }
+
+    /// The statements of a write that each have one [table](Self::written_table).
+    pub fn writes(&self) -> &[Self] {
+        if let Self::Truncate(all) = self { all } else { std::slice::from_ref(self) }
+    }
+
+    /// The table of an `INSERT`, an `UPDATE` or a `DELETE`.
+    pub fn written_table(&self) -> Option<&TableName> {
+        match self {
+            Self::Insert(Insert { table, .. })
+            | Self::InsertQuery(InsertQuery { table, .. })
+            | Self::Update(Update { rows: Delete { table, .. }, .. })
+            | Self::Delete(Delete { table, .. }) => Some(table),
+            _ => None,
+        }
+    }
 }
 
 impl Expr {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
 use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::record::{Record, Records};
@@ -336,6 +336,16 @@ pub(super) fn each_record(
     batches: &Bytes,
     each: &mut Each<'_>,
 ) -> Result<(), RunError> {
+    each_placed(memory, from, batches, &mut |_, _, record| each(record))
+}
+
+/// Passes on each record of whole batches with its offset and its timestamp, from an offset on.
+pub fn each_placed(
+    memory: &BatchMemory,
+    from: Offset,
+    batches: &Bytes,
+    each: &mut dyn FnMut(Offset, Timestamp, &Record<'_>),
+) -> Result<(), RunError> {
     let mut buffer = Vec::new();
     for batch in split_batches(batches) {
         let (header, batch) = batch.map_err(RunError::batch)?;
@@ -345,8 +355,9 @@ pub(super) fn each_record(
         let payload = memory.payload(&header, &batch, &mut buffer).map_err(RunError::batch)?;
         for record in Records::new(&payload, header.record_count) {
             let record = record.map_err(RunError::batch)?;
-            if header.offset_of(record.offset_delta) >= from {
-                each(&record);
+            let offset = header.offset_of(record.offset_delta);
+            if offset >= from {
+                each(offset, header.timestamp_of(record.timestamp_delta), &record);
             }
         }
     }

@@ -12,8 +12,6 @@ const UNDECLARED: &str = "streams are not declared: read a topic as FROM orders,
     one with CREATE PIPELINE name AS INSERT INTO topic SELECT …";
 const WINDOWS: &str = "write FROM TUMBLE(orders, _time, INTERVAL '1 minute'), or HOP or SESSION, and add \
     window_start to GROUP BY";
-const BY_KEY: &str =
-    "INSERT replaces the row that has the same key, and DELETE removes rows by their keys";
 
 /// The first tokens, of which `|` separates alternatives; what they start; and what to write instead.
 const HINTS: &[(&str, &str, &str)] = &[
@@ -41,7 +39,7 @@ const HINTS: &[(&str, &str, &str)] = &[
         "use the built-in functions, or write the pipeline in Rust",
     ),
     ("insert into|delete from", "INSERT or DELETE in this place", "run it as a separate statement"),
-    ("update|truncate", "UPDATE or TRUNCATE", BY_KEY),
+    ("update|truncate", "UPDATE or TRUNCATE in this place", "run it as a separate statement"),
     ("alter table", "ALTER TABLE", "declare it again with CREATE OR REPLACE TABLE"),
     (
         "alter view|alter materialized",

@@ -70,7 +70,7 @@ pub(crate) fn parse_rows(RowsText { text, start }: &RowsText) -> Parsed<Vec<Vec<
     }
 }
 
-/// Divides a text at the last comma of its first piece that is outside of parentheses. The rest has its place.
+/// Divides a text at the last comma outside of parentheses in its first piece. The rest has its place.
 fn split(text: &str, start: Span) -> Option<(&str, (&str, Span))> {
     let piece = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
     let mut tokens = Vec::new();

@@ -266,7 +266,8 @@ impl Cursor<'_> {
     }
 }
 
-fn query_of(select: Select) -> Query {
+/// The query with only this `SELECT`.
+pub(crate) fn query_of(select: Select) -> Query {
     let (with, order_by, limit, offset, columns) = Default::default();
     Query {
         with,

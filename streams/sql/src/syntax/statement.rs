@@ -11,7 +11,7 @@ use crate::ast::{
 use crate::error::{SqlError, SqlState};
 
 const STATEMENTS: &str = "SELECT, CREATE PIPELINE, DROP PIPELINE, PAUSE PIPELINE, RESUME PIPELINE, EXPLAIN, \
-    INSERT, DELETE, CREATE TABLE, DROP TABLE, CREATE [MATERIALIZED] VIEW, DROP [MATERIALIZED] VIEW, \
+    INSERT, UPDATE, DELETE, CREATE TABLE, DROP TABLE, CREATE [MATERIALIZED] VIEW, DROP [MATERIALIZED] VIEW, \
     SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
 
 impl Cursor<'_> {
@@ -68,6 +68,10 @@ impl Cursor<'_> {
             self.insert()
         } else if self.eat("DELETE FROM") {
             self.delete()
+        } else if self.eat("UPDATE") {
+            self.update()
+        } else if self.eat("TRUNCATE") {
+            self.truncate()
         } else if self.eat("SHOW PIPELINES") {
             Ok(Statement::ShowPipelines)
         } else if self.eat("SHOW TOPICS") {

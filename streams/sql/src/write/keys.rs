@@ -1,7 +1,8 @@
-//! Finds the keys that the condition of a `DELETE` names.
+//! Finds the keys that the condition of a `DELETE` or an `UPDATE` names.
 
 use std::slice::from_ref;
 
+use super::reading::is_constant;
 use super::target::{Target, TargetColumn};
 use crate::ast::{BinaryOperator, Delete, Expr, ExprKind, Name};
 use crate::column::ColumnType;
@@ -43,10 +44,11 @@ impl Choices<'_> {
 }
 
 /// For each operand of the condition's `OR`, the choices for each column of `key`. Returns `None` if the
-/// condition lacks one of those columns, or tests anything else.
+/// condition lacks one of those columns, or tests anything else without `allows_others`.
 pub(super) fn alternatives<'s>(
     delete: &'s Delete,
     Target { key, columns, rules, .. }: &Target,
+    allows_others: bool,
 ) -> Option<Vec<Vec<Choices<'s>>>> {
     let table = delete.alias.as_ref().map_or(&delete.table.text, |alias| &alias.text);
     let position = |expr: &Expr| {
@@ -66,7 +68,7 @@ pub(super) fn alternatives<'s>(
         let is_other = columns.iter().any(|it| it.name == column.text);
         exact.or_else(|| key.iter().position(|name| !is_other && means(column, name)))
     };
-    let filter = delete.filter.as_ref()?;
+    let filter = delete.filter.as_ref().filter(|_| delete.joins.is_empty())?;
     let operands = if let ExprKind::Or(all) = &filter.kind { &all[..] } else { from_ref(filter) };
     let mut found = Vec::new();
     for operand in operands {
@@ -84,10 +86,13 @@ pub(super) fn alternatives<'s>(
                 ExprKind::Call(call) if call.name.text == "any_equal" && call.args.len() == 2 => {
                     (&call.args[0], &call.args[1..], true)
                 }
+                _ if allows_others => continue,
                 _ => return None,
             };
-            if columns[position(column)?].replace(Choices { list, is_array }).is_some() {
-                return None;
+            match position(column).filter(|_| list.iter().all(is_constant)) {
+                Some(at) if columns[at].is_none() => columns[at] = Some(Choices { list, is_array }),
+                _ if allows_others => {}
+                _ => return None,
             }
         }
         found.push(columns.into_iter().collect::<Option<Vec<_>>>()?);

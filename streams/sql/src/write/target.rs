@@ -7,7 +7,7 @@ use crate::ast::{Expr, Name, TableName};
 use crate::catalog::Catalog;
 use crate::column::ColumnType;
 use crate::declaration::{ANY, Declaration};
-use crate::error::{SqlError, SqlState};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Cast, CastType};
 use crate::lower::{limit_key, topic_key};
 use crate::pg_catalog::names::existing_name;
@@ -60,7 +60,7 @@ pub(super) struct Target {
     /// The length of keys that are big-endian integers.
     pub(super) key_bytes: Option<usize>,
     pub(super) key_encoder: Option<Encoder>,
-    value_encoder: Option<Encoder>,
+    pub(super) value_encoder: Option<Encoder>,
     pub(super) rules: Rules,
 }
 
@@ -203,6 +203,11 @@ impl Target {
         Err(SqlError::new(*span, message, "DESCRIBE lists the columns").with_state(state))
     }
 
+    /// The columns of [`Self::key`].
+    pub(super) fn key_columns(&self, span: Span) -> Result<Vec<TargetColumn>, SqlError> {
+        self.key.iter().map(|text| self.column(&Name { text: text.clone(), span })).collect()
+    }
+
     /// The key of a record, from the values of [`Self::key`].
     pub(super) fn encode_key<'a>(
         &self,
@@ -236,17 +241,30 @@ impl Target {
         json: &'a [u8],
         arena: &'a Arena,
     ) -> Result<Option<Vec<u8>>, Failure> {
+        let values = self.values_of_row(&self.key, json, arena)?;
+        if values.iter().any(|it| it.is_null()) {
+            Ok(None)
+        } else {
+            self.encode_key(&values, arena)
+        }
+    }
+
+    /// The values of some columns of a row, in their types.
+    pub(super) fn values_of_row<'a>(
+        &self,
+        names: &[String],
+        json: &'a [u8],
+        arena: &'a Arena,
+    ) -> Result<Vec<Value<'a>>, Failure> {
         let row = Value::parse_json(json, arena)?;
         let mut values = Vec::new();
-        for name in &self.key {
+        for name in names {
             let value = row.field(name, arena)?;
-            if value.is_null() {
-                return Ok(None);
-            }
             let cast = self.columns.iter().find(|it| it.name == *name).and_then(|it| it.cast);
+            let cast = cast.filter(|_| !value.is_null());
             values.push(cast.map_or(Ok(value), |to| to.apply(value, false, arena))?);
         }
-        self.encode_key(&values, arena)
+        Ok(values)
     }
 
     /// The value of a record, from the names and values of its fields.

@@ -4,6 +4,7 @@
 
 mod answers;
 mod chains;
+mod changes;
 mod copies;
 mod cycles;
 mod debezium;

@@ -73,8 +73,7 @@ fn records_equal_those_of_a_pipeline() {
     let plan = cluster.plan(&parse(text).unwrap()[0]).unwrap().unwrap();
     let answer = cluster.run(&plan, Mode::Try, LIMITS).unwrap();
     let key = answer.rows[0].key.clone().map(String::into_bytes);
-    let expected =
-        Record { key, value: Some(values(&answer)[0].into()), time: None, partitions: Vec::new() };
+    let expected = Record { key, value: Some(values(&answer)[0].into()), ..Record::default() };
     let inserted = records(&cluster, "INSERT INTO t VALUES (1.5, '2024-01-31', 1)", &[]);
     assert_eq!(inserted, Ok(vec![expected.clone()]));
     let text = "DELETE FROM t WHERE b = '2024-01-31' AND a = ANY($1)";
@@ -226,9 +225,6 @@ fn invalid_writes_have_sqlstates() {
         ("INSERT INTO t VALUES (1, 'x')", "22P02"),
         ("INSERT INTO t VALUES (1, 2, '\"3\"')", "22000"),
         ("INSERT INTO t VALUES (1, 2) ON CONFLICT DO NOTHING", "0A000"),
-        ("DELETE FROM t", "0A000"),
-        ("DELETE FROM t WHERE a = 1", "0A000"),
-        ("DELETE FROM t WHERE a = 1 AND b = 2 AND c IS NULL", "0A000"),
         ("DELETE FROM s WHERE _key = 'k'", "0A000"),
         ("DELETE FROM t WHERE a = ANY($1) AND b = ANY($1)", "54000"),
     ] {

@@ -129,8 +129,8 @@ pub(crate) async fn write(mut workload: Workload, access: Access) {
         let mut records = PARTITIONS.map(|partition| Record {
             key: Some(partition.0.to_be_bytes().into()),
             value: Some(number.to_be_bytes().into()),
-            time: None,
             partitions: vec![partition],
+            ..Record::default()
         });
         if workload.random.index(ABORT_ONE_IN) == 0 {
             records[PARTITIONS.len() - 1].value = Some(vec![0; 2 * MESSAGE_BYTES_MAX]);

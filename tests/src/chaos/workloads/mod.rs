@@ -19,6 +19,7 @@ mod tables;
 mod throttled;
 mod transactional;
 mod trimmed;
+mod updates;
 mod views;
 mod written;
 
@@ -105,6 +106,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["sql"], sql::start),
     Kind::new(&[tables::NAME], tables::start),
     Kind::new(&[lookups::NAME], lookups::start),
+    Kind::new(&[updates::NAME], updates::start),
     Kind::new(&[views::NAME], views::start),
     Kind::new(&["called"], called::start),
     Kind::new(&["schemas"], schemas::start),
@@ -160,7 +162,7 @@ impl Workloads {
                 println!("        {name} is omitted: the nodes have no pipelines in Rust");
             } else if !site.has_new_features() && NEW_KINDS.contains(&name) {
                 println!("        {name} is omitted until the cluster has version 6");
-            } else if name == views::NAME && !site.has_third_dialect()? {
+            } else if [views::NAME, updates::NAME].contains(&name) && !site.has_third_dialect()? {
                 println!("        {name} is omitted: the cluster does not have dialect 3");
             } else if (site.is_tiered() || name != trimmed::NAME)
                 && self.0.iter().all(|(running, _)| running.name != name)

@@ -8,6 +8,7 @@ mod logins;
 mod results;
 mod sessions;
 mod views;
+mod writes;
 
 use std::path::Path;
 use std::process::Command;
@@ -24,6 +25,7 @@ pub(super) fn add(suite: &mut Suite) {
     results::add(suite);
     sessions::add(suite);
     views::add(suite);
+    writes::add(suite);
 }
 
 pub(super) const PSQL: Need = Need::Program("psql", "postgresql");

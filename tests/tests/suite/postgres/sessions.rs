@@ -59,7 +59,7 @@ pub(super) fn connect_with_notices(
 }
 
 /// A new user with all permissions on topics, and a connection of that user.
-fn log_in(broker: &Broker) -> Tested<(String, Client)> {
+pub(super) fn log_in(broker: &Broker) -> Tested<(String, Client)> {
     let user = new_user(broker)?;
     Rules::of(broker, &user)?.allow(TOPIC, ALL)?;
     let client = connect(broker, &user)?;
@@ -438,7 +438,7 @@ fn planted_bugs_are_detected() -> Tested {
 }
 
 /// Checks that a test fails with this symptom on a broker that has the bug.
-fn check_detected(bug: &str, test: fn(&Broker) -> Tested, symptom: &str) -> Tested {
+pub(super) fn check_detected(bug: &str, test: fn(&Broker) -> Tested, symptom: &str) -> Tested {
     let options = options().environment("VLTAVA_PLANTED_BUG", bug);
     let failed = Worker::spawn(move |_| test(&Broker::start(options)?)).finish().expect_err(bug);
     if failed.message().is_some_and(|it| it.contains(symptom)) { Ok(()) } else { Err(failed) }
@@ -448,8 +448,8 @@ fn unsupported_statement_has_a_hint(broker: &Broker) -> Tested {
     let (_, mut client) = log_in(broker)?;
     create_table(&mut client, "plain")?;
     for text in [
-        "UPDATE plain SET note = 'x' WHERE id = 1",
-        "DELETE FROM plain WHERE note = 'x'",
+        "UPDATE plain SET note = 'x' WHERE id = 1 RETURNING id",
+        "INSERT INTO plain VALUES (1) ON CONFLICT DO NOTHING",
         "CREATE INDEX ON plain (note)",
         "ALTER TABLE plain ADD COLUMN more text",
         "COPY plain TO STDOUT",
