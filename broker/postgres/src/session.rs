@@ -10,6 +10,7 @@
 mod commands;
 mod notices;
 mod portal;
+mod set_config;
 mod settings;
 mod statement;
 mod transaction;

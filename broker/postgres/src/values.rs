@@ -12,9 +12,11 @@ use uuid::Uuid;
 use vltava_schemas::calendar::{self, DAY};
 use vltava_sql::{Cell, Column, ColumnType, Modifier, SqlError, quoted_element, read_cells};
 
+pub(crate) use self::interval::IntervalStyle;
 pub(crate) use self::parameters::{arguments, parameter_type};
 use crate::messages::violation;
 
+mod interval;
 mod numeric;
 mod parameters;
 #[cfg(test)]
@@ -68,13 +70,14 @@ pub(crate) fn data_row(
     row: &str,
     columns: &[Column],
     formats: &[i16],
+    style: IntervalStyle,
 ) -> Result<DataRow, SqlError> {
     let mut out = BytesMut::with_capacity(row.len() + 4 * columns.len());
     read_cells(row, columns, &mut |index, cell| match (cell, is_binary(formats, index)) {
         (Some(Cell::Array(_, elements)), false) if columns[index].modifier == Modifier::Vector => {
-            write_value(Some(Cell::Text(&vector_text(elements))), false, &mut out);
+            write_value(Some(Cell::Text(&vector_text(elements))), Some(style), &mut out);
         }
-        (_, is_binary) => write_value(cell, is_binary, &mut out),
+        (_, is_binary) => write_value(cell, (!is_binary).then_some(style), &mut out),
     })?;
     Ok(DataRow::new(out, columns.len() as i16))
 }
@@ -88,15 +91,14 @@ fn vector_text(elements: &[Option<Cell<'_>>]) -> String {
     numbers.collect::<Vec<_>>().join(" ")
 }
 
-/// Writes a value after its length.
-fn write_value(cell: Option<Cell<'_>>, is_binary: bool, out: &mut BytesMut) {
+/// Writes a value after its length: as a text in a style, or else in the binary format.
+fn write_value(cell: Option<Cell<'_>>, style: Option<IntervalStyle>, out: &mut BytesMut) {
     out.put_i32(-1);
     let Some(cell) = cell else { return };
     let start = out.len();
-    if is_binary {
-        write_binary(cell, out);
-    } else {
-        write_text(cell, out).expect("the buffer grows");
+    match style {
+        Some(style) => write_text(cell, style, out).expect("the buffer grows"),
+        None => write_binary(cell, out),
     }
     let length = (out.len() - start) as i32;
     out[start - 4..start].copy_from_slice(&length.to_be_bytes());
@@ -136,13 +138,13 @@ fn write_binary(cell: Cell<'_>, out: &mut BytesMut) {
                 out.put_i32(1);
             }
             for element in elements {
-                write_value(*element, true, out);
+                write_value(*element, None, out);
             }
         }
     }
 }
 
-fn write_text(cell: Cell<'_>, out: &mut BytesMut) -> fmt::Result {
+fn write_text(cell: Cell<'_>, style: IntervalStyle, out: &mut BytesMut) -> fmt::Result {
     match cell {
         Cell::Boolean(value) => out.write_str(if value { "t" } else { "f" }),
         Cell::SmallInt(number) => write!(out, "{number}"),
@@ -150,6 +152,9 @@ fn write_text(cell: Cell<'_>, out: &mut BytesMut) -> fmt::Result {
         Cell::BigInt(number) => write!(out, "{number}"),
         Cell::Real(number) => write_float(number, f32::DIGITS, out),
         Cell::Double(number) => write_float(number, f64::DIGITS, out),
+        Cell::Interval { months, days, micros, .. } if style == IntervalStyle::Iso8601 => {
+            interval::write_iso(months, days, micros, out)
+        }
         Cell::Numeric(text)
         | Cell::Text(text)
         | Cell::Date(text, _)
@@ -167,7 +172,7 @@ fn write_text(cell: Cell<'_>, out: &mut BytesMut) -> fmt::Result {
                     continue;
                 };
                 text.clear();
-                write_text(*element, &mut text)?;
+                write_text(*element, style, &mut text)?;
                 out.write_str(&quoted_element(&String::from_utf8_lossy(&text)))?;
             }
             out.write_char('}')

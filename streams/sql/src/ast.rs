@@ -278,6 +278,10 @@ pub enum SessionStatement {
     Show(Option<String>),
     Deallocate(Option<String>),
     DiscardAll,
+    /// It undoes something that no session can have, as `UNLISTEN *` does. This is its command tag.
+    NoEffect(&'static str),
+    /// `SELECT set_config(…), …`
+    SetConfig(Vec<SettingCall>),
     /// `DECLARE name CURSOR [WITH HOLD] FOR query`, which is a [`Statement::Select`].
     Declare {
         name: String,
@@ -289,6 +293,21 @@ pub enum SessionStatement {
         count: Option<u64>,
     },
     Close(Option<String>),
+}
+
+/// `set_config(name, value, is_local)`, or `current_setting(name)`, which has no `change`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingCall {
+    /// The name of its column.
+    pub label: String,
+    pub name: SettingOperand,
+    pub change: Option<(SettingOperand, SettingOperand)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SettingOperand {
+    Constant(Option<String>),
+    Parameter(u16),
 }
 
 /// A new value of a setting. `None` stands for `DEFAULT`.

@@ -1,8 +1,9 @@
-"""Prints what psycopg or pandas gets from the server that the PG* variables name.
+"""Prints what psycopg, asyncpg or pandas gets from the server that the PG* variables name.
 
-    postgres.py psycopg|pandas < statements.sql
+    postgres.py psycopg|asyncpg|pandas < statements.sql
 """
 
+import asyncio
 import sys
 from contextlib import contextmanager
 from datetime import date, datetime, timedelta, timezone
@@ -66,6 +67,25 @@ def use_psycopg(statements):
         print(connection.info.transaction_status.name)
 
 
+async def use_pool(statements):
+    import asyncpg
+
+    # The pool resets its only connection after each of these calls.
+    async with asyncpg.create_pool(min_size=1, max_size=1) as pool:
+        for statement in statements:
+            with step(statement):
+                print([tuple(row) for row in await pool.fetch(statement)])
+        with step("a write"):
+            print(await pool.execute("INSERT INTO notes VALUES ($1, $2)", 1, "pool"), await pool.fetch("SELECT * FROM notes"))
+        with step("a setting ends with its use of the connection"):
+            print(await pool.fetchval("SELECT set_config($1, $2, $3)", "lock_timeout", "5s", False))
+            print(await pool.fetchval("SHOW lock_timeout"))
+
+
+def use_asyncpg(statements):
+    asyncio.run(use_pool(statements))
+
+
 def use_pandas(statements):
     import pandas
     import sqlalchemy
@@ -84,4 +104,4 @@ def use_pandas(statements):
             print([sqlalchemy.inspect(engine).has_table(name) for name in ["items", "missing"]])
 
 
-{"psycopg": use_psycopg, "pandas": use_pandas}[sys.argv[1]](sys.stdin.read().splitlines())
+{"psycopg": use_psycopg, "asyncpg": use_asyncpg, "pandas": use_pandas}[sys.argv[1]](sys.stdin.read().splitlines())

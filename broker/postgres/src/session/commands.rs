@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use pgwire::messages::response::TransactionStatus;
 use vltava_query::Prepared;
-use vltava_sql::SqlState;
 use vltava_sql::ast::{SessionStatement, Statement};
 use vltava_sql::response::Line;
+use vltava_sql::{Column, SqlError, SqlState};
 
 use super::portal::{self, Outcome, Portal};
 use super::statement::Command;
-use super::{Session, Stop, error, settings, wait};
+use super::{Session, Stop, error, set_config, settings, wait};
 use crate::values;
 
 impl Session {
@@ -126,8 +126,18 @@ impl Session {
             }
             SessionStatement::RollbackTo(name) => self.roll_back_to(name).map(|()| "ROLLBACK")?,
             SessionStatement::Set { values, is_local } => {
-                self.settings.assign(values, *is_local).map(|()| "SET")?
+                if let Some(warning) = self.settings.assign(values, *is_local)? {
+                    self.warn(&warning);
+                }
+                "SET"
             }
+            SessionStatement::SetConfig(_) if portal.sent > 0 => "SELECT 0",
+            SessionStatement::SetConfig(calls) => {
+                let row = set_config::run(&mut self.settings, calls, &portal.take_arguments()?)?;
+                self.send_own_row(&row, &set_config::columns(calls), portal)?;
+                "SELECT 1"
+            }
+            SessionStatement::NoEffect(tag) => tag,
             SessionStatement::Reset(name) => {
                 self.settings.reset(name.as_deref()).map(|()| "RESET")?
             }
@@ -135,8 +145,7 @@ impl Session {
                 let (columns, rows) =
                     (settings::columns(name.as_deref()), self.settings.rows(name.as_deref())?);
                 for row in rows.iter().skip(portal.sent as usize).take(rows_max as usize) {
-                    self.connection.send(&values::data_row(row, &columns, &portal.formats)?);
-                    portal.sent += 1;
+                    self.send_own_row(row, &columns, portal)?;
                 }
                 "SHOW"
             }
@@ -176,6 +185,18 @@ impl Session {
             }
         };
         Ok(tag.to_owned())
+    }
+
+    fn send_own_row(
+        &mut self,
+        row: &str,
+        columns: &[Column],
+        portal: &mut Portal,
+    ) -> Result<(), SqlError> {
+        let style = self.settings.interval_style();
+        self.connection.send(&values::data_row(row, columns, &portal.formats, style)?);
+        portal.sent += 1;
+        Ok(())
     }
 
     fn discard_all(&mut self) -> Result<(), Stop> {

@@ -185,6 +185,7 @@ impl Session {
         }
         let is_stream = emits_changes(prepared);
         let end = timeout.filter(|_| is_stream).map(|it| Instant::now() + it);
+        let style = self.settings.interval_style();
         let mut sent = 0_u64;
         let mut skipped = 0_u64;
         let mut pause = end;
@@ -205,7 +206,7 @@ impl Session {
             match line {
                 Some(Line::Row(row) | Line::Change(row)) => {
                     let json = row.value.as_ref().map_or("{}", |it| it.get());
-                    match values::data_row(json, columns, formats) {
+                    match values::data_row(json, columns, formats, style) {
                         Ok(row) => {
                             self.connection.send(&row);
                             sent += 1;

@@ -14,6 +14,7 @@ use vltava_sql::response::Confirmation;
 use vltava_sql::{Column, ColumnType, SqlError, SqlState};
 
 use super::error;
+use crate::values::IntervalStyle;
 
 /// A longer text is cut, and any other longer value is rejected.
 const VALUE_BYTES_MAX: usize = 256;
@@ -31,20 +32,28 @@ enum Accepts {
     /// A time, or `any`.
     Staleness,
     Text,
-    /// A list of schemas with `public`.
+    /// A list of schemas that has `public`, or none in which a client could expect its tables.
     Schemas,
 }
 
 const FIXED: Accepts = Accepts::Only(&[]);
 const ISOLATION: Accepts = Accepts::OneOf(&["read committed", "read uncommitted"]);
+#[rustfmt::skip]
+const LEVELS: Accepts = Accepts::OneOf(&[
+    "debug5", "debug4", "debug3", "debug2", "debug1", "debug", "log", "info", "notice", "warning", "error",
+]);
+const UTC: Accepts =
+    Accepts::Only(&["etc/utc", "gmt", "etc/gmt", "+00:00", "-00:00", "00:00", "0"]);
 
 /// Each setting with its default.
 const SETTINGS: &[(&str, &str, Accepts)] = &[
     ("application_name", "", Accepts::Text),
     ("bytea_output", "hex", FIXED),
+    // This, `row_security` and `xmloption` apply to functions, policies and XML, of which there are none.
+    ("check_function_bodies", "on", Accepts::Boolean),
     // `SQL_ASCII` asks for no conversion.
     ("client_encoding", "UTF8", Accepts::Only(&["utf-8", "'utf-8'", "unicode", "sql_ascii"])),
-    ("client_min_messages", "notice", Accepts::OneOf(&["log", "notice", "warning", "error"])),
+    ("client_min_messages", "notice", LEVELS),
     // The order applies only to dates that are not in ISO 8601, and those are rejected.
     ("DateStyle", "ISO, MDY", Accepts::Only(&["iso", "iso,mdy", "iso, dmy", "iso, ymd"])),
     ("default_table_access_method", "heap", FIXED),
@@ -56,14 +65,16 @@ const SETTINGS: &[(&str, &str, Accepts)] = &[
     ("idle_in_transaction_session_timeout", "0", FIXED),
     ("in_hot_standby", "off", FIXED),
     ("integer_datetimes", "on", FIXED),
-    ("IntervalStyle", "postgres", FIXED),
+    ("IntervalStyle", "postgres", Accepts::OneOf(&["postgres", "iso_8601"])),
     ("is_superuser", "off", FIXED),
-    ("jit", "off", FIXED),
+    // It only permits a compilation.
+    ("jit", "off", Accepts::Boolean),
     // No statement waits for a lock.
     ("lock_timeout", "0", Accepts::Time),
     ("max_identifier_length", "249", FIXED),
     ("max_index_keys", "32", FIXED),
     ("role", "none", FIXED),
+    ("row_security", "on", Accepts::Boolean),
     ("search_path", "\"$user\", public", Accepts::Schemas),
     ("server_encoding", "UTF8", FIXED),
     ("server_version", "15.0", FIXED),
@@ -71,7 +82,7 @@ const SETTINGS: &[(&str, &str, Accepts)] = &[
     ("session_authorization", "", FIXED),
     ("standard_conforming_strings", "on", Accepts::Only(&["true"])),
     ("statement_timeout", "0", Accepts::Time),
-    ("TimeZone", "UTC", Accepts::Only(&["etc/utc", "gmt", "etc/gmt", "+00:00", "0"])),
+    ("TimeZone", "UTC", UTC),
     ("transaction_deferrable", "off", Accepts::Boolean),
     ("transaction_isolation", "read committed", ISOLATION),
     ("transaction_read_only", "off", Accepts::Boolean),
@@ -79,6 +90,7 @@ const SETTINGS: &[(&str, &str, Accepts)] = &[
     ("vltava.dialect", "cluster", Accepts::OneOf(&["cluster", "2", "3"])),
     ("vltava.max_staleness", "1s", Accepts::Staleness),
     ("vltava.on_error", "fail", Accepts::OneOf(&["fail", "skip"])),
+    ("xmloption", "content", Accepts::OneOf(&["content", "document"])),
 ];
 
 /// The settings whose values the client gets at the start, and after each change.
@@ -124,36 +136,39 @@ impl Settings {
         let initial = Arc::new(defaults);
         let values = Snapshot { current: Arc::clone(&initial), after_commit: Arc::clone(&initial) };
         let mut settings = Self { values, initial, reported: Values::default() };
-        let mut warning = None;
+        let mut assignments = Vec::new();
         for (name, value) in parameters {
             match name.to_ascii_lowercase().as_str() {
                 "user" | "database" => {}
                 "replication" if matches!(value.as_str(), "false" | "off" | "no" | "0") => {}
                 name if name.starts_with("_pq_.") => {}
-                "options" => settings.set_options(value)?,
-                // JDBC always sends the zone of its machine, and follows the one that is reported.
-                "timezone" => warning = settings.set("timezone", Some(value), false).err(),
-                name => settings.set(name, Some(value), false)?,
+                "options" => assignments.extend(parse_options(value)),
+                name => {
+                    assignments
+                        .push(Assignment { name: name.to_owned(), value: Some(value.clone()) });
+                }
             }
         }
+        let warning = settings.assign(&assignments, false)?;
         settings.commit();
         settings.initial = Arc::clone(&settings.values.current);
-        Ok((settings, warning.map(|it| format!("{}: {}", it.message, it.help))))
-    }
-
-    /// Applies words such as `-c name=value` and `--name=value`, in which `\ ` is a space.
-    fn set_options(&mut self, options: &str) -> Result<(), SqlError> {
-        for word in options.replace("\\ ", "\0").split_whitespace().filter(|word| *word != "-c") {
-            let word = word.strip_prefix("--").or(word.strip_prefix("-c")).unwrap_or(word);
-            let (name, value) = word.split_once('=').unwrap_or((word, ""));
-            let name = name.to_ascii_lowercase().replace('-', "_");
-            self.set(&name, Some(&value.replace('\0', " ")), false)?;
-        }
-        Ok(())
+        Ok((settings, warning))
     }
 
     pub(super) fn get(&self, name: &str) -> &str {
         self.values.current.get(name).map_or("", String::as_str)
+    }
+
+    /// Like [`Self::get`], for a name from the client.
+    pub(super) fn find_value(&self, name: &str) -> Result<&str, SqlError> {
+        find(name).map(|_| self.get(name))
+    }
+
+    pub(super) fn interval_style(&self) -> IntervalStyle {
+        match self.get("intervalstyle") {
+            "iso_8601" => IntervalStyle::Iso8601,
+            _ => IntervalStyle::Postgres,
+        }
     }
 
     pub(super) fn is_read_only(&self) -> bool {
@@ -184,9 +199,25 @@ impl Settings {
         }
     }
 
-    /// Changes settings. Local values last until the end of the transaction.
-    pub(super) fn assign(&mut self, values: &[Assignment], is_local: bool) -> Result<(), SqlError> {
-        values.iter().try_for_each(|it| self.set(&it.name, it.value.as_deref(), is_local))
+    /// Changes settings, and returns a warning for the client if it has asked for another time zone.
+    pub(super) fn assign(
+        &mut self,
+        values: &[Assignment],
+        is_local: bool,
+    ) -> Result<Option<String>, SqlError> {
+        let mut warning = None;
+        for Assignment { name, value } in values {
+            match self.set(name, value.as_deref(), is_local) {
+                // JDBC always sends the zone of its machine, which a pooler passes on with `SET`. Both follow
+                // the zone that is reported, so it is reported again.
+                Err(SqlError { message, help, .. }) if name == "timezone" => {
+                    warning = Some(format!("{message}: {help}"));
+                    Arc::make_mut(&mut self.reported).remove(name);
+                }
+                outcome => outcome?,
+            }
+        }
+        Ok(warning)
     }
 
     /// Resets a setting, or all except the modes of the current transaction.
@@ -198,10 +229,19 @@ impl Settings {
         initial.keys().filter(|it| !is_mode(it)).try_for_each(|it| self.set(it, None, false))
     }
 
-    fn set(&mut self, name: &str, value: Option<&str>, is_local: bool) -> Result<(), SqlError> {
+    /// Changes a setting, whose name is in lower case. A local value lasts until the end of the transaction.
+    pub(super) fn set(
+        &mut self,
+        name: &str,
+        value: Option<&str>,
+        is_local: bool,
+    ) -> Result<(), SqlError> {
         let (spelled, accepts) = find(name)?;
         let initial = &self.initial[name];
         let value = match value {
+            Some(user) if name == "role" && user == self.get("session_authorization") => {
+                user.to_owned()
+            }
             Some(value) => accepts.check(spelled, value, initial)?,
             None => initial.clone(),
         };
@@ -272,21 +312,45 @@ impl Accepts {
             Self::Only(_) => (unsupported, format!("it is always '{initial}'")),
             Self::OneOf(values) if values.contains(&lower) => return Ok(lower.to_owned()),
             Self::OneOf(values) => (unsupported, format!("write '{}'", values.join("' or '"))),
-            Self::Boolean => match lower {
-                "on" | "true" | "yes" | "1" => return Ok("on".to_owned()),
-                "off" | "false" | "no" | "0" => return Ok("off".to_owned()),
-                _ => (invalid, "write on or off".to_owned()),
+            Self::Boolean => match parse_boolean(lower) {
+                Some(is_on) => return Ok(if is_on { "on" } else { "off" }.to_owned()),
+                None => (invalid, "write on or off".to_owned()),
             },
             Self::Time if parse_time(lower).is_some() => return Ok(lower.to_owned()),
             Self::Time => (invalid, "write milliseconds, or a time such as '30s'".to_owned()),
             Self::Staleness => return parse_staleness(lower).map(|_| lower.to_owned()),
-            Self::Schemas if lower.split([',', ' ', '"']).any(|it| it == "public") => {
-                return Ok(value.to_owned());
-            }
+            Self::Schemas if is_search_path(lower) => return Ok(value.to_owned()),
             Self::Schemas => (unsupported, "all topics are in the schema public".to_owned()),
         };
         Err(error(state, format!("{name} cannot be '{}'", cut(value)), help))
     }
+}
+
+pub(super) fn parse_boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "on" | "true" | "t" | "yes" | "1" => Some(true),
+        "off" | "false" | "f" | "no" | "0" => Some(false),
+        _ => None,
+    }
+}
+
+/// Whether each name that PostgreSQL would resolve with these schemas has the same meaning here.
+fn is_search_path(schemas: &str) -> bool {
+    let mut names = schemas.split([',', ' ', '"']);
+    names.clone().any(|it| it == "public")
+        || names.all(|it| ["", "pg_catalog", "pg_temp"].contains(&it))
+}
+
+/// Parses words such as `-c name=value` and `--name=value`, in which `\ ` is a space.
+fn parse_options(options: &str) -> Vec<Assignment> {
+    let assignment = |word: &str| {
+        let word = word.strip_prefix("--").or(word.strip_prefix("-c")).unwrap_or(word);
+        let (name, value) = word.split_once('=').unwrap_or((word, ""));
+        let name = name.to_ascii_lowercase().replace('-', "_");
+        Assignment { name, value: Some(value.replace('\0', " ")) }
+    };
+    let options = options.replace("\\ ", "\0");
+    options.split_whitespace().filter(|word| *word != "-c").map(assignment).collect()
 }
 
 /// The columns of `SHOW name` or `SHOW ALL`.
@@ -328,12 +392,12 @@ mod tests {
     }
 
     #[test]
-    fn other_time_zone_is_a_warning_only_as_a_startup_parameter() {
+    fn other_time_zone_is_a_warning_after_which_utc_is_reported() {
+        let utc = ("TimeZone", "UTC".to_owned());
         let (mut settings, warning) = start("TimeZone", "Europe/Prague").unwrap();
-        assert!(warning.is_some());
-        assert!(settings.take_unreported().contains(&("TimeZone", "UTC".to_owned())));
-        assert!(settings.set("timezone", Some("Europe/Prague"), false).is_err());
-        assert!(start("options", "-c TimeZone=Europe/Prague").is_err());
+        assert!(warning.is_some() && settings.take_unreported().contains(&utc));
+        let warning = settings.assign(&parse_options("--timezone=Asia/Tokyo"), false).unwrap();
+        assert!(warning.is_some() && settings.take_unreported() == [utc]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use vltava_query::Prepared;
 use vltava_sql::ast::{SessionStatement, Statement};
 use vltava_sql::{Column, ColumnType, INSERT_BYTES_MAX, SqlError, SqlState, TEXT_BYTES_MAX};
 
-use super::{Session, Stop, error, settings, wait};
+use super::{Session, Stop, error, set_config, settings, wait};
 use crate::values;
 
 /// Estimates of the memory of a statement: a fixed part, and that of each token, column and parameter.
@@ -54,7 +54,12 @@ impl Parsed {
         oids: &[u32],
         given: &[Option<ColumnType>],
     ) -> Self {
-        let mut types = command.prepared().map_or_default(|it| it.parameters.clone());
+        let mut types = match &command {
+            Command::Session(SessionStatement::SetConfig(calls), _) => {
+                set_config::parameters(calls, given)
+            }
+            _ => command.prepared().map_or_default(|it| it.parameters.clone()),
+        };
         let unused = given.iter().skip(types.len());
         types.extend(unused.map(|ty| ty.unwrap_or(ColumnType::Text)));
         let oids = types.iter().enumerate().map(|(index, ty)| match given.get(index) {
@@ -149,6 +154,9 @@ impl Session {
         let source: &Parsed = match parsed.session_statement() {
             Some(SessionStatement::Show(name)) => {
                 return Some(Cow::Owned(settings::columns(name.as_deref())));
+            }
+            Some(SessionStatement::SetConfig(calls)) => {
+                return Some(Cow::Owned(set_config::columns(calls)));
             }
             Some(SessionStatement::Fetch { name, .. }) => &self.portals.get(name)?.parsed,
             _ => parsed,

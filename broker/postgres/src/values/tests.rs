@@ -34,7 +34,12 @@ fn unhex(hex: &str) -> Vec<u8> {
 
 fn encode(oid: u32, format: i16, json: &str) -> Result<Vec<u8>, &'static str> {
     let columns = [Column::new("a", ColumnType::from_oid(oid).unwrap())];
-    let row = data_row(&format!(r#"{{"other":1,"a":{json}}}"#), &columns, &[format]);
+    let row = data_row(
+        &format!(r#"{{"other":1,"a":{json}}}"#),
+        &columns,
+        &[format],
+        IntervalStyle::Postgres,
+    );
     row.map(|row| row.data[4..].to_vec()).map_err(|error| error.state.code())
 }
 

@@ -66,11 +66,7 @@ const HINTS: &[(&str, &str, &str)] = &[
     ),
     ("copy", "COPY", "SELECT reads rows, and INSERT writes them"),
     ("merge into", "MERGE", "INSERT replaces the row that has the same primary key"),
-    (
-        "listen|unlisten|notify",
-        "LISTEN or NOTIFY",
-        "a cursor for a query with EMIT CHANGES follows a topic",
-    ),
+    ("listen|notify", "LISTEN or NOTIFY", "a cursor for a query with EMIT CHANGES follows a topic"),
     ("prepare|execute", "PREPARE or EXECUTE", "let the driver prepare the statement"),
     (
         "grant|revoke|create user|create role|drop user|drop role",

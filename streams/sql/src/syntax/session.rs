@@ -28,6 +28,18 @@ const SETTING_KEYWORDS: [(&str, &str); 6] = [
     ("ROLE", "role"),
 ];
 
+/// What connection pools send to undo things that no session can have, each with its command tag.
+const WITHOUT_EFFECT: [(&str, &str); 7] = [
+    ("UNLISTEN *", "UNLISTEN"),
+    ("DISCARD PLANS", "DISCARD PLANS"),
+    ("DISCARD SEQUENCES", "DISCARD SEQUENCES"),
+    ("DISCARD TEMP", "DISCARD TEMP"),
+    ("DISCARD TEMPORARY", "DISCARD TEMP"),
+    // No constraint is deferrable.
+    ("SET CONSTRAINTS ALL DEFERRED", "SET CONSTRAINTS"),
+    ("SET CONSTRAINTS ALL IMMEDIATE", "SET CONSTRAINTS"),
+];
+
 const FORWARD_ONLY: &str = "a cursor only moves forward, as in FETCH 100 FROM name";
 
 impl Cursor<'_> {
@@ -52,6 +64,13 @@ impl Cursor<'_> {
             SessionStatement::Savepoint(self.folded_name()?)
         } else if self.eat_any(&["RELEASE SAVEPOINT", "RELEASE"]) {
             SessionStatement::Release(self.folded_name()?)
+        } else if let Some((_, tag)) = WITHOUT_EFFECT.into_iter().find(|it| self.eat(it.0)) {
+            SessionStatement::NoEffect(tag)
+        } else if self.eat("UNLISTEN") {
+            self.label()?;
+            SessionStatement::NoEffect("UNLISTEN")
+        } else if self.sees_set_config() {
+            self.setting_calls()?
         } else if self.eat("SET") {
             self.set_statement()?
         } else if self.eat("RESET") {
@@ -61,7 +80,6 @@ impl Cursor<'_> {
         } else if self.eat_any(&["DEALLOCATE PREPARE", "DEALLOCATE"]) {
             SessionStatement::Deallocate(self.unless_all(Self::folded_name)?)
         } else if self.eat("DISCARD") {
-            self.reject(&["PLANS", "SEQUENCES", "TEMP", "TEMPORARY"], "there is only DISCARD ALL")?;
             self.expect("ALL")?;
             SessionStatement::DiscardAll
         } else if self.eat("DECLARE") {
@@ -137,6 +155,10 @@ impl Cursor<'_> {
         }
         let value = if self.eat("DEFAULT") || has_keywords && self.eat("LOCAL") {
             None
+        } else if name == "timezone" && self.eat("INTERVAL") {
+            let offset = self.setting_value()?;
+            self.eat_any(&["HOUR TO MINUTE", "HOUR"]);
+            Some(offset)
         } else {
             Some(self.list(Self::setting_value)?.join(", "))
         };
@@ -151,7 +173,7 @@ impl Cursor<'_> {
     }
 
     fn setting_value(&mut self) -> Parsed<String> {
-        let sign = if self.eat("-") { "-" } else { "" };
+        let sign = if !self.eat("+") && self.eat("-") { "-" } else { "" };
         let value = match self.peek(0) {
             Token::Word(_) if sign.is_empty() => return self.folded_name(),
             Token::Number(text, _) | Token::SingleQuotedString(text) => format!("{sign}{text}"),

@@ -20,9 +20,10 @@ const PSQL_SESSION: &str = include_str!("../../../clients/postgres/session.psql"
 type Program = fn(&Login) -> Tested<String>;
 
 pub(super) fn add(suite: &mut Suite) {
-    let programs: [(&str, Need, Program); 6] = [
+    let programs: [(&str, Need, Program); 7] = [
         ("psql", PSQL, run_psql),
         ("psycopg", Need::Python, |login| run_python(login, "psycopg")),
+        ("asyncpg", Need::Python, |login| run_python(login, "asyncpg")),
         ("pandas", Need::Python, |login| run_python(login, "pandas")),
         ("jdbc", Need::JAVA, |login| run(login, &mut toolchain::java()?.command("Jdbc"))),
         ("pgx", Need::Go, |login| run(login, Command::new(toolchain::go()?).arg("pgx"))),

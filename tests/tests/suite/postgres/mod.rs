@@ -5,6 +5,7 @@ mod dialects;
 mod drivers;
 mod fresh;
 mod logins;
+mod pgbouncer;
 mod results;
 mod sessions;
 mod views;
@@ -22,6 +23,7 @@ pub(super) fn add(suite: &mut Suite) {
     drivers::add(suite);
     fresh::add(suite);
     logins::add(suite);
+    pgbouncer::add(suite);
     results::add(suite);
     sessions::add(suite);
     views::add(suite);

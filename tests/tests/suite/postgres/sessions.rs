@@ -454,6 +454,11 @@ fn unsupported_statement_has_a_hint(broker: &Broker) -> Tested {
         "ALTER TABLE plain ADD COLUMN more text",
         "COPY plain TO STDOUT",
         "LISTEN plain",
+        "SELECT set_config('jit', 'off', false) FROM plain",
+        "SELECT set_config('TimeZone', 'Europe/Prague', false)",
+        "SET search_path = analytics",
+        "SET IntervalStyle = sql_standard",
+        "SET ROLE other",
         "BEGIN ISOLATION LEVEL SERIALIZABLE",
     ] {
         let error = client.batch_execute(text).expect_err(text);
