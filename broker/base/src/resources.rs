@@ -56,7 +56,7 @@ pub enum Use {
     WorkerResponses,
     /// SQL queries.
     Queries,
-    /// The prepared statements, portals and savepoints of the PostgreSQL port. Nothing waits for it.
+    /// Idle queries, and the prepared statements, portals and savepoints of sessions. Nothing waits for it.
     SqlSessions,
     /// The state stores of pipelines. The stream runtime takes only the size, and counts for itself.
     PipelineState,

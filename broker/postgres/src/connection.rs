@@ -63,6 +63,8 @@ pub(crate) struct Connection {
     held: Option<Reservation>,
     /// Whether a message could not be encoded, so that the output is unusable.
     is_broken: bool,
+    /// The limit on the wait for the next message, if the session is idle in a transaction.
+    pub(crate) idle_timeout: Option<Duration>,
 }
 
 impl Connection {
@@ -77,6 +79,7 @@ impl Connection {
             output: BytesMut::new(),
             held: None,
             is_broken: false,
+            idle_timeout: None,
         }
     }
 
@@ -135,6 +138,7 @@ impl Connection {
     pub(crate) async fn read_frame(&mut self, bytes_max: usize) -> Result<BytesMut, Closed> {
         self.held = None;
         self.fill(1).await?;
+        self.idle_timeout = None;
         self.fill(HEADER_BYTES).await?;
         let length = ((&self.input[1..]).get_u32() as usize).saturating_add(1);
         if !(HEADER_BYTES..=bytes_max).contains(&length) {
@@ -196,15 +200,15 @@ impl Connection {
         }
         self.flush().await?;
         let config = self.access.config();
-        let (ms, state, setting) = if self.input.is_empty() {
-            (
-                config.connections_max_idle_ms,
-                SqlState::IdleSessionTimeout,
-                "connections.max.idle.ms",
-            )
+        let idle_max = time_limit(config.connections_max_idle_ms);
+        let (limit, state, setting) = if !self.input.is_empty() {
+            let limit = time_limit(config.socket_request_receive_timeout_ms);
+            (limit, SqlState::ProtocolViolation, "socket.request.receive.timeout.ms")
+        } else if let Some(limit) = self.idle_timeout.filter(|limit| *limit < idle_max) {
+            let state = SqlState::IdleInTransactionSessionTimeout;
+            (limit, state, "idle_in_transaction_session_timeout")
         } else {
-            let ms = config.socket_request_receive_timeout_ms;
-            (ms, SqlState::ProtocolViolation, "socket.request.receive.timeout.ms")
+            (idle_max, SqlState::IdleSessionTimeout, "connections.max.idle.ms")
         };
         let receiving = async {
             while self.input.len() < length {
@@ -217,7 +221,7 @@ impl Connection {
         let reason = tokio::select! {
             biased;
             () = self.shutdown.requested() => shutting_down(),
-            received = timeout(time_limit(ms), receiving) => match received {
+            received = timeout(limit, receiving) => match received {
                 Ok(received) => return received,
                 Err(_) => error(state, format!("the connection has exceeded {setting}"), "connect again"),
             },
@@ -294,7 +298,9 @@ impl Connection {
         tracing::debug!(%peer, cause = %error.message, "PostgreSQL connection closed");
         match error.state {
             SqlState::AdminShutdown => {}
-            SqlState::IdleSessionTimeout => _ = metrics.closed_idle.inc(),
+            SqlState::IdleSessionTimeout | SqlState::IdleInTransactionSessionTimeout => {
+                metrics.closed_idle.inc();
+            }
             SqlState::TooManyConnections => _ = metrics.rejected.inc(),
             _ => _ = metrics.closed_for_cause.inc(),
         }

@@ -25,7 +25,9 @@ use pgwire::messages::extendedquery::{
     Bind, BindComplete, CloseComplete, Execute, Parse, ParseComplete, PortalSuspended,
     TARGET_TYPE_BYTE_PORTAL, TARGET_TYPE_BYTE_STATEMENT,
 };
-use pgwire::messages::response::{CommandComplete, EmptyQueryResponse, ReadyForQuery};
+use pgwire::messages::response::{
+    CommandComplete, EmptyQueryResponse, ReadyForQuery, TransactionStatus,
+};
 use pgwire::messages::startup::ParameterStatus;
 use tokio::time::Instant;
 use vltava_base::resources::{Pool, Reservation, Use};
@@ -160,6 +162,9 @@ impl Session {
             self.connection.send(&ParameterStatus::new(name.to_owned(), value));
         }
         self.connection.send(&ReadyForQuery::new(self.transaction.status));
+        if self.transaction.status != TransactionStatus::Idle {
+            self.connection.idle_timeout = self.settings.idle_in_transaction_timeout();
+        }
     }
 
     fn send_outcome(&mut self, outcome: Outcome) {

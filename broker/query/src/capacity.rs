@@ -13,6 +13,8 @@ pub(super) enum Activity {
     Query,
     /// The same with `EMIT CHANGES`.
     Stream,
+    /// To wait for a client with an open query, without the permit of a query.
+    Idle,
     /// To examine the newest records of a topic, as `DESCRIBE` does.
     Sample,
     /// To parse and bind. It has its own permits, so that no query delays a `DROP PIPELINE`.
@@ -22,9 +24,10 @@ pub(super) enum Activity {
 }
 
 /// The pool of each [`Activity`], in the order of the enum.
-const POOLS: [FixedPool; 5] = [
+const POOLS: [FixedPool; 6] = [
     FixedPool::SqlQueries,
     FixedPool::SqlStreams,
+    FixedPool::SqlIdleQueries,
     FixedPool::SqlSamples,
     FixedPool::SqlPreparing,
     FixedPool::SqlThreads,
@@ -33,7 +36,7 @@ const POOLS: [FixedPool; 5] = [
 /// The permits of a node, and its cache. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Capacity {
-    pools: [Pool; 5],
+    pools: [Pool; 6],
     pub(super) shapes: SampleCache<Shape>,
     /// The tables whose newest records have the keys that `INSERT` would give them.
     pub(super) checked_keys: SampleCache<()>,
@@ -69,7 +72,7 @@ mod tests {
     #[test]
     fn two_users_leave_a_permit_to_a_third_and_all_leave_one_to_a_super_user() {
         let capacity = Capacity::default();
-        for activity in [Activity::Query, Activity::Stream, Activity::Thread] {
+        for activity in [Activity::Query, Activity::Stream, Activity::Idle, Activity::Thread] {
             let pool = capacity.pool(activity);
             let held = ["ada", "bob", "eve", "joe"].map(|user| {
                 std::iter::from_fn(|| pool.of(Some(user)).try_reserve(1).ok()).collect::<Vec<_>>()
@@ -86,6 +89,7 @@ mod tests {
         for activity in [
             Activity::Query,
             Activity::Stream,
+            Activity::Idle,
             Activity::Sample,
             Activity::Prepare,
             Activity::Thread,

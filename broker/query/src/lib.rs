@@ -13,6 +13,7 @@ mod existing;
 mod loan;
 mod locate;
 mod lookup;
+mod place;
 mod query;
 mod sample_cache;
 mod session;

@@ -17,7 +17,8 @@ use super::cursor::{Batches, Cursor};
 use super::dry_run::Topics;
 use super::loan::Loan;
 use super::lookup::{FoundTables, feed};
-use super::session::{Place, Session, Stop};
+use super::place::QueryPlace;
+use super::session::{Session, Stop};
 use super::threads::ThreadedRun;
 
 /// `EMIT CHANGES` polls, because a read that waits would hold one of the few connections to another node. It
@@ -25,6 +26,9 @@ use super::threads::ThreadedRun;
 const POLL_PAUSE_FACTOR: u32 = 10;
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(100);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// An estimate of what the allocations of a row take besides its texts.
+const ALLOCATIONS_BYTES: usize = 64;
 
 const SKIP_HELP: &str = "to leave out such rows, run SET vltava.on_error = 'skip'";
 
@@ -42,7 +46,7 @@ pub(super) struct Query {
     /// The rows that it has sent.
     changes: u64,
     /// `None` if it reads no topic.
-    place: Option<Arc<Place>>,
+    place: Option<Arc<QueryPlace>>,
     loan: Loan,
     pub(super) delivery: Option<Delivery>,
     /// For the query of a write, which sends no rows.
@@ -87,7 +91,9 @@ pub(super) struct Finished {
     /// The rows that were sent before.
     changes: u64,
     /// The answer is a part of the query's memory.
-    _memory: (Option<Arc<Place>>, Loan),
+    memory: (Option<Arc<QueryPlace>>, Loan),
+    /// Whether it may be idle while its client does not read.
+    may_pause: bool,
 }
 
 impl Query {
@@ -106,10 +112,13 @@ impl Query {
         let is_stream = matches!(mode, Mode::Changes);
         let lookups = found.values_mut().filter_map(|it| it.memory.take()).collect();
         let place = match session.kept_place.take() {
-            None if !plan.reads.is_empty() => Some(Arc::new(session.admit(is_stream, lookups)?)),
+            None if !plan.reads.is_empty() => {
+                Some(Arc::new(QueryPlace::new(session, plan, is_stream, lookups)?))
+            }
             kept => kept,
         };
-        let limits = Limits { rows_max, bytes_max: session.query_bytes() };
+        let bytes_max = place.as_ref().map_or_else(|| session.query_bytes(), |place| place.bytes);
+        let limits = Limits { rows_max, bytes_max };
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         // Unsealed values must not reach the disk.
         run.set_spill(session.access().query_spill().filter(|_| plan.secrets.is_empty()));
@@ -227,7 +236,29 @@ impl Query {
                 answer.warnings.extend(cursor.warning());
             }
         }
-        Ok(Finished { answer, is_sample, changes: self.changes, _memory: (self.place, self.loan) })
+        let may_pause = self.may_pause();
+        let memory = (self.place, self.loan);
+        Ok(Finished { answer, is_sample, changes: self.changes, memory, may_pause })
+    }
+
+    /// An HTTP port has few threads, so there, the permits of running queries must also limit the idle ones.
+    fn may_pause(&self) -> bool {
+        self.is_stream || self.delivery.is_some()
+    }
+
+    /// Sends lines, and returns once the query may compute again.
+    fn send(&mut self, session: &mut Session, lines: Vec<Line>) -> Result<(), Stop> {
+        let rows = lines.iter().filter_map(|line| match line {
+            Line::Row(row) | Line::Change(row) => Some(row),
+            _ => None,
+        });
+        let used = self.run.idle_bytes() + rows.map(row_bytes).sum::<usize>();
+        session.sending = self.place.clone().filter(|_| self.may_pause()).map(|it| (it, used));
+        let sent = lines.into_iter().try_for_each(|line| session.send_owned(line));
+        let sent = sent.and_then(|()| session.flush());
+        session.sending = None;
+        sent?;
+        self.place.as_ref().map_or(Ok(()), |place| place.resume(session))
     }
 
     /// Makes the call that the run waits for, if there is one. If it fails, so does the query.
@@ -260,7 +291,11 @@ impl Query {
     fn poll(&mut self, session: &mut Session) -> Result<(), Stop> {
         let paused = self.pause;
         let mut has_records = false;
-        session.sleep(paused)?;
+        if let Some(place) = &self.place {
+            place.pause(session, self.run.idle_bytes());
+            session.sleep(paused)?;
+            place.resume(session)?;
+        }
         let started = Instant::now();
         for (source, input) in self.inputs.iter_mut().enumerate() {
             let Input::Topic(cursor) = input else { continue };
@@ -299,8 +334,7 @@ impl Query {
             return Ok(());
         }
         self.changes += rows.len() as u64;
-        rows.into_iter().try_for_each(|row| session.send_owned(Line::Row(row)))?;
-        session.flush()
+        self.send(session, rows.into_iter().map(Line::Row).collect())
     }
 
     fn send_changes(&mut self, session: &mut Session) -> Result<(), Stop> {
@@ -312,16 +346,15 @@ impl Query {
         if let Some(delivery) = &self.delivery {
             let warning = delivery.report(&rejected, new)?.map(Line::Warning);
             let rows = rows.map(|row| Line::Change(delivery.change(row)));
-            rows.chain(warning).try_for_each(|line| session.send(&line))?;
-            return session.flush();
+            let lines = rows.chain(warning).collect();
+            return self.send(session, lines);
         }
         let rows = rows.map(Line::Change);
         let unlisted = new - rejected.len() as u64;
         let warning =
             (unlisted > 0).then(|| format!("not listed: {}", plural(unlisted, "rejected record")));
         let lines = rows.chain(rejected.into_iter().map(Line::Rejected));
-        lines.chain(warning.map(Line::Warning)).try_for_each(|line| session.send(&line))?;
-        session.flush()
+        self.send(session, lines.chain(warning.map(Line::Warning)).collect())
     }
 }
 
@@ -373,11 +406,21 @@ impl Finished {
             rejected: self.answer.rejected_count,
             state_bytes: self.answer.state_bytes,
         };
+        let place = self.memory.0.clone().filter(|_| self.may_pause);
+        session.sending = place.map(|place| (place, rows.iter().map(row_bytes).sum()));
         let lines = rows.into_iter().skip(skipped).map(Line::Row);
         let lines = lines.chain(rejected.into_iter().map(Line::Rejected));
         let lines = lines.chain((!columns.is_empty()).then_some(Line::Columns(columns)));
         let mut lines =
             lines.chain([Line::Summary(summary)]).chain(warnings.into_iter().map(Line::Warning));
-        lines.try_for_each(|line| session.send_owned(line))
+        let sent = lines.try_for_each(|line| session.send_owned(line));
+        session.sending = None;
+        sent
     }
+}
+
+/// The memory of a row of a query.
+fn row_bytes(row: &Row) -> usize {
+    let value = row.value.as_ref().map_or(0, |value| value.get().len());
+    size_of::<Line>() + ALLOCATIONS_BYTES + row.key.as_ref().map_or(0, String::len) + value
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 use vltava_access::Access;
 use vltava_access::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_base::limits::quotas::ClientQuota;
@@ -32,18 +33,21 @@ use vltava_streams::PipelineReport;
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 
 use super::capacity::{Activity, Capacity};
+use super::place::QueryPlace;
 use crate::FrontEnd;
 
 /// How long a query or a sample waits for earlier ones to end.
 pub(super) const ADMISSION_WAIT: Duration = Duration::from_secs(20);
 /// The same for an optional check, and for `EMIT CHANGES`, which waits only for a client that has just left.
-const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
+pub(super) const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
-const SAMPLES_PER_QUERY: usize = 4;
+pub(super) const SAMPLES_PER_QUERY: usize = 4;
 /// The CPU time that a request may use at the priority of the broker, so that a small one does not wait.
 pub(super) const OWN_TIME_MAX: Duration = Duration::from_millis(1);
 /// A longer wait for a quota is reported.
 const THROTTLE_REPORTED: Duration = Duration::from_millis(100);
+/// A query is idle once its client has read nothing for this long.
+const IDLE_TIME: Duration = Duration::from_millis(250);
 /// Lines are sent once they are this long together.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -83,10 +87,10 @@ impl From<RunError> for Stop {
     }
 }
 
-/// Allows a query or a sample to run until it is dropped.
+/// Allows a sample to run until it is dropped.
 pub(super) struct Place {
     _permit: Reservation,
-    memory: Vec<Reservation>,
+    _memory: Reservation,
 }
 
 /// A request in progress. Its methods block.
@@ -99,7 +103,9 @@ pub(super) struct Session {
     unsent: Vec<Line>,
     unsent_bytes: usize,
     /// The place of a query that is about to be repeated, which need not wait for admission again.
-    pub(super) kept_place: Option<Arc<Place>>,
+    pub(super) kept_place: Option<Arc<QueryPlace>>,
+    /// The place of the query that is sending rows, and the bytes that it uses meanwhile.
+    pub(super) sending: Option<(Arc<QueryPlace>, usize)>,
     /// The topics that it has read.
     topics: Vec<String>,
     /// The secrets that its latest query uses.
@@ -140,6 +146,7 @@ impl Session {
             unsent: Vec::new(),
             unsent_bytes: 0,
             kept_place: None,
+            sending: None,
             topics: Vec::new(),
             secrets: Vec::new(),
             rejected_schemas: BTreeSet::new(),
@@ -308,19 +315,6 @@ impl Session {
         self.wait(self.quota.wait())
     }
 
-    /// Reserves the place of a query, and so its memory. The memory of its `lookups` becomes a part of that.
-    pub(super) fn admit(&self, is_stream: bool, lookups: Vec<Reservation>) -> Result<Place, Stop> {
-        let bytes =
-            self.query_bytes().saturating_sub(lookups.iter().map(Reservation::amount).sum());
-        let mut place = if is_stream {
-            self.reserve(Activity::Stream, "queries with EMIT CHANGES", bytes, SHORT_ADMISSION_WAIT)
-        } else {
-            self.reserve(Activity::Query, "queries", bytes, ADMISSION_WAIT)
-        }?;
-        place.memory.extend(lookups);
-        Ok(place)
-    }
-
     /// Reserves the place of a sample. On the smallest node, it still fits beside a query of the same user.
     pub(super) fn admit_sample(&self) -> Result<Place, Stop> {
         self.reserve_sample(ADMISSION_WAIT)
@@ -333,19 +327,20 @@ impl Session {
 
     fn reserve_sample(&self, timeout: Duration) -> Result<Place, Stop> {
         let bytes = self.query_bytes() / SAMPLES_PER_QUERY;
-        self.reserve(Activity::Sample, "of the statements that sample a topic", bytes, timeout)
+        let deadline = Instant::now() + timeout;
+        let kind = "of the statements that sample a topic";
+        let permit = self.reserve_permit(Activity::Sample, kind, deadline)?;
+        Ok(Place { _permit: permit, _memory: self.reserve_memory(bytes, deadline)? })
     }
 
-    fn reserve(
+    pub(super) fn reserve_permit(
         &self,
         activity: Activity,
         kind: &str,
-        bytes: usize,
-        timeout: Duration,
-    ) -> Result<Place, Stop> {
-        let deadline = tokio::time::Instant::now() + timeout;
+        deadline: Instant,
+    ) -> Result<Reservation, Stop> {
         let permit = self.wait(self.capacity.pool(activity).reserve(1, deadline))?;
-        let permit = permit.map_err(|exhausted| {
+        permit.map_err(|exhausted| {
             let message = match exhausted {
                 Exhausted::User(most) => format!("this user already runs {most} {kind}"),
                 Exhausted::Node(most) => format!("this node already runs {most} {kind}"),
@@ -353,16 +348,22 @@ impl Session {
             Stop::failed_with(
                 SqlState::InsufficientResources,
                 message,
-                "try again, or use another node",
+                "try again, close a cursor, or use another node",
             )
-        })?;
+        })
+    }
+
+    pub(super) fn reserve_memory(
+        &self,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<Reservation, Stop> {
         let pool = self.access().memory(Use::Queries);
-        let memory = self.wait(pool.reserve(bytes, deadline))?.map_err(|exhausted| {
+        self.wait(pool.reserve(bytes, deadline))?.map_err(|exhausted| {
             let help = "end another query, use another node, or raise memory.bytes";
             let cause = "other open queries hold the memory that this one needs";
             Stop::failed_with(SqlState::OutOfMemory, format!("{cause}: {exhausted} bytes"), help)
-        })?;
-        Ok(Place { _permit: permit, memory: vec![memory] })
+        })
     }
 
     /// The most memory of a query: its state, its rows, and the records that it has not processed yet.
@@ -435,17 +436,28 @@ impl Session {
     pub(super) fn flush(&mut self) -> Result<(), Stop> {
         let lines = std::mem::take(&mut self.unsent);
         let is_large = std::mem::take(&mut self.unsent_bytes) > 2 * CHUNK_BYTES;
-        let room = || self.wait(self.sender.reserve())?.map_err(|_| Stop::Disconnected);
         if !lines.is_empty() {
-            room()?.send(lines);
+            self.room()?.send(lines);
         }
         if is_large {
             // The query must keep its memory until the front end has passed these lines on. That is so
             // once it has taken a further chunk.
-            room()?.send(Vec::new());
-            drop(room()?);
+            self.room()?.send(Vec::new());
+            drop(self.room()?);
         }
         Ok(())
+    }
+
+    /// Waits until the front end can take a chunk. If that takes long, the sending query becomes idle.
+    fn room(&self) -> Result<mpsc::Permit<'_, Vec<Line>>, Stop> {
+        if let Some((place, used)) = &self.sending {
+            while self.wait(timeout(IDLE_TIME, self.sender.reserve()))?.is_err() {
+                if place.pause(self, *used) {
+                    break;
+                }
+            }
+        }
+        self.wait(self.sender.reserve())?.map_err(|_| Stop::Disconnected)
     }
 }
 

@@ -78,11 +78,13 @@ fixed_pools! {
     /// The verdicts that are being computed. Each holds the statistics of all nodes.
     Verdicts: 4, 2, 1;
 
-    /// The open SQL queries.
+    /// The running SQL queries.
     SqlQueries: 6, 2, 1;
     /// Those with `EMIT CHANGES`. They are fewer than the connections of one address, so that they cannot
     /// block other requests.
     SqlStreams: 6, 2, 1;
+    /// The queries that wait for a client of the PostgreSQL port, as a cursor does. Each keeps its thread.
+    SqlIdleQueries: 40, 10, 4;
     /// The samples of topics, as for `DESCRIBE`.
     SqlSamples: 4, 1, 0;
     /// The statements that are being parsed and bound.
@@ -140,7 +142,10 @@ const _: () =
 const QUERIES_PER_USER: usize =
     FixedPool::SqlQueries.limits(1).per_user + FixedPool::SqlStreams.limits(1).per_user;
 const _: () = assert!(QUERIES_PER_USER < FixedPool::HttpSqlRequests.limits(1).per_user);
-const _: () = assert!(QUERIES_PER_USER < FixedPool::SqlThreads.limits(1).per_user);
+const _: () = assert!(
+    QUERIES_PER_USER + FixedPool::SqlIdleQueries.limits(1).per_user
+        < FixedPool::SqlThreads.limits(1).per_user
+);
 // An owner with a turn does not wait for its own steps.
 const _: () =
     assert!(FixedPool::IndexTurns.limits(1).per_user <= FixedPool::IndexSteps.limits(1).per_user);

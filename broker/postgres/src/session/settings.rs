@@ -62,7 +62,7 @@ const SETTINGS: &[(&str, &str, Accepts)] = &[
     ("default_transaction_read_only", "off", Accepts::Boolean),
     // Each of these asks for the shortest exact text.
     ("extra_float_digits", "1", Accepts::OneOf(&["1", "2", "3"])),
-    ("idle_in_transaction_session_timeout", "0", FIXED),
+    ("idle_in_transaction_session_timeout", "0", Accepts::Time),
     ("in_hot_standby", "off", FIXED),
     ("integer_datetimes", "on", FIXED),
     ("IntervalStyle", "postgres", Accepts::OneOf(&["postgres", "iso_8601"])),
@@ -182,6 +182,10 @@ impl Settings {
 
     pub(super) fn statement_timeout(&self) -> Option<Duration> {
         parse_time(self.get("statement_timeout")).filter(|it| !it.is_zero())
+    }
+
+    pub(super) fn idle_in_transaction_timeout(&self) -> Option<Duration> {
+        parse_time(self.get("idle_in_transaction_session_timeout")).filter(|it| !it.is_zero())
     }
 
     pub(super) fn options(&self) -> Options {

@@ -38,6 +38,16 @@ impl Run {
         self.check_size()
     }
 
+    /// The most memory that it uses until its next step, with what its running jobs may add.
+    pub fn idle_bytes(&self) -> usize {
+        let scanned = self.scan.as_ref().map_or(0, |scan| scan.bytes() + scan.reserved_bytes());
+        self.memory.stores
+            + self.memory.pending
+            + self.inputs.bytes
+            + scanned
+            + self.results.bytes()
+    }
+
     /// Measures the stepper, and then [checks](Self::check_size) all memory.
     pub(super) fn check_memory(&mut self) -> Result<(), RunError> {
         let stepper = self.stepper.as_ref();

@@ -220,6 +220,11 @@ impl Scan {
         self.unread_bytes + self.output_bytes + self.partitions.bytes + self.partitions.step_bytes
     }
 
+    /// What its running jobs may add to that.
+    pub(super) fn reserved_bytes(&self) -> usize {
+        self.partitions.reserved_bytes
+    }
+
     /// Sets the memory of the run, and how much of it the rest of the run uses.
     pub(super) fn set_memory(&mut self, bytes_max: usize, other_bytes: usize) {
         self.bytes_max = bytes_max;

@@ -352,10 +352,13 @@ fn open_queries_leave_memory_for_samples_and_writes() -> Tested {
         let options = BrokerOptions::new(BINARY).set("memory.bytes", &(mib << 20).to_string());
         let broker = Broker::start(options)?;
         produce(&broker, "orders", ORDERS)?;
-        let follow = || Lines::post(broker.admin(), &[], "SELECT id FROM orders EMIT CHANGES");
-        let mut queries = (0..count).map(|_| follow()).collect::<Result<Vec<_>, _>>()?;
+        produce(&broker, "lists", &format!("{{\"items\":{:?}}}\n", [0; 100]).repeat(1000))?;
+        // Its result does not fit into the buffers of a connection.
+        let large = "SELECT repeat('x', 500) AS x FROM lists, UNNEST(lists.items) e LIMIT 100000";
+        let stall = || Lines::post(broker.admin(), &[], large);
+        let mut queries = (0..count).map(|_| stall()).collect::<Result<Vec<_>, _>>()?;
         for query in &mut queries {
-            assert_eq!(query.read()?, json!({ "following": {} }));
+            assert!(query.read()?["row"].is_object());
         }
         let create = "CREATE PIPELINE copy AS INSERT INTO copied SELECT contry FROM orders";
         let created = sql(&broker, &[], create)?;

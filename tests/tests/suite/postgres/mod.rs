@@ -4,6 +4,7 @@ mod catalog;
 mod dialects;
 mod drivers;
 mod fresh;
+mod idle;
 mod logins;
 mod pgbouncer;
 mod results;
@@ -22,6 +23,7 @@ pub(super) fn add(suite: &mut Suite) {
     dialects::add(suite);
     drivers::add(suite);
     fresh::add(suite);
+    idle::add(suite);
     logins::add(suite);
     pgbouncer::add(suite);
     results::add(suite);

@@ -26,7 +26,6 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, write_goes_to_the_partitions_of_its_key);
     suite.add_with(broker, tombstone_follows_its_row_when_partitions_are_added);
     suite.add_with(broker, tombstone_follows_a_row_that_is_held_back).takes(2, 30);
-    suite.add_with(broker, cursor_before_a_large_row_counts_as_a_running_query);
     suite.add_with(broker, only_commit_writes_to_the_log);
     suite.add_with(broker, prepared_statement_does_not_outlive_its_permission);
     suite.add_with(broker, unsupported_statement_has_a_hint);
@@ -92,23 +91,21 @@ fn await_index(broker: &Broker, user: &str, table: &str) -> Tested {
     })
 }
 
+fn metric(broker: &Broker, name: &str) -> Tested<f64> {
+    let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
+    let value = metrics.lines().find_map(|line| line.strip_prefix(name));
+    Ok(value.unwrap_or("0").trim().parse()?)
+}
+
+/// What is reserved of a pool of memory.
+pub(super) fn used_bytes(broker: &Broker, pool: &str) -> Tested<f64> {
+    metric(broker, &format!(r#"vltava_memory_pool_used_bytes{{pool="{pool}"}}"#))
+}
+
 /// The error code of a statement that must fail.
 pub(super) fn code<T>(result: Result<T, postgres::Error>) -> String {
     let error = result.map(drop).expect_err("the statement must fail");
     error.code().map_or_else(|| format!("{error:?}"), |state| state.code().to_owned())
-}
-
-fn cursor_before_a_large_row_counts_as_a_running_query(broker: &Broker) -> Tested {
-    let (_, mut client) = log_in(broker)?;
-    create_table(&mut client, "parked")?;
-    run(&mut client, "INSERT INTO parked VALUES (1, 'x'), (200000, 'x')")?;
-    let query = "SELECT repeat(note, id) FROM parked ORDER BY id";
-    let open = |name: &str| format!("DECLARE {name} CURSOR WITH HOLD FOR {query}; FETCH {name};");
-    run(&mut client, &open("a"))?;
-    let more = format!("SET statement_timeout = 500; {} {}", open("b"), open("c"));
-    assert_eq!(code(client.batch_execute(&more)), "57014");
-    assert_eq!(run(&mut client, "FETCH ALL FROM a")?, ["x".repeat(200_000)]);
-    Ok(())
 }
 
 fn value_that_does_not_fit_its_sampled_type_fails(broker: &Broker) -> Tested {
@@ -184,13 +181,9 @@ fn long_query_is_charged_and_returns_its_memory_when_canceled() -> Tested {
     let mut quota = vltava();
     quota.args(["quota", "set", "--user", &user, "request_percentage=20"]);
     process::succeed(quota.env("VLTAVA_BOOTSTRAP", broker.bootstrap()), b"", TIMEOUT)?;
-    let metric = |name: &str| -> Tested<f64> {
-        let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
-        let value = metrics.lines().find_map(|line| line.strip_prefix(name));
-        Ok(value.unwrap_or("0").trim().parse()?)
-    };
-    let memory = || metric(r#"vltava_memory_pool_used_bytes{pool="queries"}"#);
-    let throttles = || metric(r#"vltava_quota_throttles_total{quota="request_percentage"}"#);
+    let memory = || used_bytes(&broker, "queries");
+    let throttles =
+        || metric(&broker, r#"vltava_quota_throttles_total{quota="request_percentage"}"#);
 
     let token = client.cancel_token();
     let running = std::thread::spawn(move || (code(client.query(&query, &[])), client));

@@ -1,0 +1,140 @@
+//! The permit and the memory of a query, and what it keeps of them while it is idle.
+//!
+//! A query is idle while it waits for its client, or for new records. It then holds only the memory that it
+//! uses, and holds that in the pool of sessions, for which nothing waits. If it does not fit there, it keeps
+//! its place.
+//!
+//! **Invariant:** a query computes only with its whole place. It waits for that as a new query does, so idle
+//! queries cannot block each other.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use vltava_base::resources::{Reservation, Use};
+use vltava_sql::response::Line;
+use vltava_sql::{Plan, is_catalog_topic};
+
+use super::capacity::Activity;
+use super::session::{ADMISSION_WAIT, SAMPLES_PER_QUERY, SHORT_ADMISSION_WAIT, Session, Stop};
+
+/// An estimate of what an idle query holds besides its run and its rows: its stack, and unread lines.
+const IDLE_BYTES: usize = 256 << 10;
+/// Idle queries leave one part in this many of a user's memory for sessions to prepared statements.
+const STATEMENTS_PART: usize = 4;
+/// How often `EMIT CHANGES` asks for its memory. If it queued, it would delay the small writes of its user.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Allows a query to run until it is dropped.
+pub(super) struct QueryPlace {
+    kind: Kind,
+    /// The memory of the query while it runs.
+    pub(super) bytes: usize,
+    held: Mutex<Held>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Scan,
+    Stream,
+    /// It reads only the catalog. It needs no permit, so that a tool can connect beside long scans.
+    Catalog,
+}
+
+struct Held {
+    permit: Option<Reservation>,
+    memory: Vec<Reservation>,
+    is_idle: bool,
+}
+
+impl QueryPlace {
+    /// Waits for the place of a new query. The memory of its `lookups` becomes a part of that.
+    pub(super) fn new(
+        session: &Session,
+        plan: &Plan,
+        is_stream: bool,
+        lookups: Vec<Reservation>,
+    ) -> Result<Self, Stop> {
+        let mut bytes = session.query_bytes();
+        let kind = if is_stream {
+            Kind::Stream
+        } else if plan.reads.iter().all(|input| is_catalog_topic(&input.topic)) {
+            if !session.access().memory(Use::Queries).has(bytes) {
+                bytes /= SAMPLES_PER_QUERY;
+            }
+            Kind::Catalog
+        } else {
+            Kind::Scan
+        };
+        let found: usize = lookups.iter().map(Reservation::amount).sum();
+        let mut held = kind.admit(session, bytes.saturating_sub(found))?;
+        held.memory.extend(lookups);
+        Ok(Self { kind, bytes, held: Mutex::new(held) })
+    }
+
+    /// Makes it the place of an idle query that uses this many bytes, if it can. Returns whether it is idle.
+    pub(super) fn pause(&self, session: &Session, used: usize) -> bool {
+        let mut held = self.held.lock();
+        let pool = session.access().memory(Use::SqlSessions);
+        let per_user = Use::SqlSessions.limits(pool.total()).per_user;
+        let bytes = used + IDLE_BYTES;
+        let needed = bytes + per_user / STATEMENTS_PART;
+        if held.is_idle || needed > per_user || !pool.has(needed) {
+            return held.is_idle;
+        }
+        let Ok(memory) = pool.try_reserve(bytes) else { return false };
+        // `EMIT CHANGES` keeps its permit, which no other kind of query needs.
+        if self.kind != Kind::Stream {
+            let Ok(permit) = session.capacity.pool(Activity::Idle).try_reserve(1) else {
+                return false;
+            };
+            held.permit = Some(permit);
+        }
+        held.memory = vec![memory];
+        held.is_idle = true;
+        true
+    }
+
+    /// Waits for the whole place, if the query is idle. `EMIT CHANGES` waits without a limit.
+    pub(super) fn resume(&self, session: &mut Session) -> Result<(), Stop> {
+        if !self.held.lock().is_idle {
+            return Ok(());
+        }
+        if self.kind != Kind::Stream {
+            let admitted = self.kind.admit(session, self.bytes)?;
+            *self.held.lock() = admitted;
+            return Ok(());
+        }
+        let pool = session.access().memory(Use::Queries);
+        let mut report_at = Some(Instant::now() + SHORT_ADMISSION_WAIT);
+        let memory = loop {
+            if let Ok(memory) = pool.try_reserve(self.bytes) {
+                break memory;
+            }
+            if report_at.take_if(|at| *at <= Instant::now()).is_some() {
+                let warning = "the changes are delayed until other queries return their memory";
+                session.send(&Line::Warning(warning.to_owned()))?;
+                session.flush()?;
+            }
+            session.sleep(RETRY_PAUSE)?;
+        };
+        let mut held = self.held.lock();
+        held.memory = vec![memory];
+        held.is_idle = false;
+        Ok(())
+    }
+}
+
+impl Kind {
+    fn admit(self, session: &Session, bytes: usize) -> Result<Held, Stop> {
+        let wait = if self == Self::Stream { SHORT_ADMISSION_WAIT } else { ADMISSION_WAIT };
+        let deadline = Instant::now() + wait;
+        let reserve = |activity, kind| session.reserve_permit(activity, kind, deadline).map(Some);
+        let permit = match self {
+            Self::Scan => reserve(Activity::Query, "queries")?,
+            Self::Stream => reserve(Activity::Stream, "queries with EMIT CHANGES")?,
+            Self::Catalog => None,
+        };
+        Ok(Held { permit, memory: vec![session.reserve_memory(bytes, deadline)?], is_idle: false })
+    }
+}

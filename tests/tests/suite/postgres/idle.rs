@@ -1,0 +1,85 @@
+//! Idle cursors and transactions: what they hold, and that other queries run beside them.
+
+use postgres::Client;
+use vltava_tests::harness::{Broker, Suite, Tested, eventually, until};
+
+use super::sessions::{code, log_in, options, run, used_bytes};
+
+/// The idle and the running queries of one user.
+const IDLE_MAX: usize = 10;
+const RUNNING_MAX: usize = 2;
+const MIB: f64 = 1_048_576.0;
+
+pub(super) fn add(suite: &mut Suite) {
+    suite.add(idle_cursors_block_no_query_until_their_limit).takes(4, 30);
+    suite.add(smallest_node_runs_a_query_beside_changes_and_cursors).takes(3, 30);
+}
+
+fn start(mib: u64) -> Tested<(Broker, Client)> {
+    let broker = Broker::start(options().set("memory.bytes", &(mib << 20).to_string()))?;
+    let (_, mut client) = log_in(&broker)?;
+    run(&mut client, "CREATE TABLE t (id integer PRIMARY KEY)")?;
+    let rows: Vec<_> = (1..=300).map(|id| format!("({id})")).collect();
+    run(&mut client, &format!("INSERT INTO t VALUES {}", rows.join(", ")))?;
+    Ok((broker, client))
+}
+
+/// Opens a cursor over rows of about this size, and fetches the first one.
+fn open(client: &mut Client, name: &str, bytes: usize, rest: &str) -> Tested {
+    let query = format!("SELECT id, repeat('x', {bytes} + id) FROM t {rest}");
+    run(client, &format!("DECLARE {name} CURSOR WITH HOLD FOR {query}; FETCH {name}")).map(drop)
+}
+
+fn idle_cursors_block_no_query_until_their_limit() -> Tested {
+    let (broker, mut client) = start(8192)?;
+    // The first is idle before its scan has ended, and the second before a large row.
+    open(&mut client, "early", 20_000, "")?;
+    open(&mut client, "large", 200_000, "WHERE id <= 2 ORDER BY id")?;
+    for number in 2..IDLE_MAX {
+        open(&mut client, &format!("c{number}"), 1_000, "ORDER BY id")?;
+    }
+    assert_eq!(run(&mut client, "SELECT count(*) FROM t")?, ["300"]);
+    eventually("all cursors are idle", || Ok(used_bytes(&broker, "queries")? < 1.0))?;
+    assert!(used_bytes(&broker, "sql_sessions")? > 5.0 * MIB);
+
+    for number in 0..RUNNING_MAX {
+        open(&mut client, &format!("running{number}"), 1_000, "ORDER BY id")?;
+    }
+    let waiting = "SET LOCAL statement_timeout = 600; SELECT count(*) FROM t";
+    assert_eq!(code(client.batch_execute(waiting)), "57014");
+    let catalog = "SELECT relname FROM pg_class WHERE relname = 't'";
+    assert_eq!(run(&mut client, catalog)?, ["t"]);
+
+    run(&mut client, "CLOSE running0")?;
+    assert_eq!(run(&mut client, "FETCH ALL FROM early")?.len(), 299);
+    assert_eq!(run(&mut client, "FETCH ALL FROM large")?, [format!("2 {}", "x".repeat(200_002))]);
+
+    // An open transaction ends its session, and so all cursors. Without one, the limit does not apply.
+    run(&mut client, "SET idle_in_transaction_session_timeout = 1")?;
+    eventually("the last cursor is idle", || Ok(used_bytes(&broker, "queries")? < 1.0))?;
+    run(&mut client, "BEGIN")?;
+    eventually("the memory is returned", || Ok(used_bytes(&broker, "sql_sessions")? < 1.0))?;
+    assert!(client.batch_execute("COMMIT").is_err());
+    Ok(())
+}
+
+/// Its memory allows a user only one running query.
+fn smallest_node_runs_a_query_beside_changes_and_cursors() -> Tested {
+    let (_broker, mut client) = start(512)?;
+    let changes = "CURSOR WITH HOLD FOR SELECT id FROM t WHERE id > 300 EMIT CHANGES";
+    run(&mut client, &format!("DECLARE one {changes}; DECLARE two {changes}"))?;
+    open(&mut client, "small", 1_000, "")?;
+    assert_eq!(run(&mut client, "SELECT count(*) FROM t")?, ["300"]);
+
+    // This one is too large to become idle.
+    open(&mut client, "large", 30_000, "ORDER BY id")?;
+    run(&mut client, "INSERT INTO t VALUES (301)")?;
+    assert_eq!(run(&mut client, "SELECT relname FROM pg_class WHERE relname = 't'")?, ["t"]);
+    assert!(run(&mut client, "FETCH one")?.is_empty());
+    run(&mut client, "CLOSE large")?;
+    for fetch in ["FETCH one", "FETCH two"] {
+        assert_eq!(until(fetch, || Ok(run(&mut client, fetch)?.pop()))?, "301 301 f");
+    }
+    assert_eq!(run(&mut client, "FETCH ALL FROM small")?.len(), 299);
+    Ok(())
+}
