@@ -46,6 +46,7 @@ pub(crate) struct Closed;
 /// Why a statement must stop.
 pub(crate) enum Interrupt {
     Canceled,
+    Timeout,
     Shutdown,
     Closed,
 }
@@ -183,6 +184,31 @@ impl Connection {
                 _ => return self.or_fail(messages::decode(frame)).await,
             }
         }
+    }
+
+    /// Reads the next message during `COPY FROM`, unless the statement is canceled, or `expiry` comes first.
+    pub(crate) async fn read_copy(
+        &mut self,
+        expiry: impl Future<Output = ()>,
+    ) -> Result<BytesMut, Interrupt> {
+        // Reading discards a request to cancel, because usually no statement runs meanwhile.
+        let mut cancel = self.cancel.1.clone();
+        self.held = None;
+        tokio::task::coop::consume_budget().await;
+        self.await_quota().await;
+        let interrupt = tokio::select! {
+            biased;
+            _ = cancel.changed() => Some(Interrupt::Canceled),
+            () = expiry => Some(Interrupt::Timeout),
+            filled = self.fill(1) => filled.err().map(|Closed| Interrupt::Closed),
+        };
+        if let Some(interrupt) = interrupt {
+            self.cancel.1.mark_unchanged();
+            return Err(interrupt);
+        }
+        let frame = self.read_frame(MESSAGE_BYTES_MAX).await.map_err(|Closed| Interrupt::Closed)?;
+        self.cancel.1 = cancel;
+        Ok(frame)
     }
 
     /// Waits while the user's quota of processing time is used up.

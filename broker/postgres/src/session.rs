@@ -8,6 +8,7 @@
 //! messages up to the next Sync are skipped.
 
 mod commands;
+mod copy;
 mod notices;
 mod portal;
 mod set_config;
@@ -73,6 +74,18 @@ enum Stop {
 impl From<SqlError> for Stop {
     fn from(error: SqlError) -> Self {
         Self::Failed(error)
+    }
+}
+
+impl From<Interrupt> for Stop {
+    fn from(interrupt: Interrupt) -> Self {
+        let message = match interrupt {
+            Interrupt::Canceled => "the client has canceled the statement",
+            Interrupt::Timeout => "the statement has exceeded statement_timeout",
+            Interrupt::Shutdown => return shutting_down().into(),
+            Interrupt::Closed => return Self::Closed,
+        };
+        error(SqlState::QueryCanceled, message, "").into()
     }
 }
 
@@ -335,17 +348,12 @@ async fn wait<T>(
     deadline: Option<Instant>,
     work: impl Future<Output = T>,
 ) -> Result<T, Stop> {
-    let message = tokio::select! {
+    tokio::select! {
         biased;
-        done = work => return Ok(done),
-        interrupt = connection.interrupted() => match interrupt {
-            Interrupt::Canceled => "the client has canceled the statement",
-            Interrupt::Shutdown => return Err(shutting_down().into()),
-            Interrupt::Closed => return Err(Stop::Closed),
-        },
-        () = sleep_until(deadline) => "the statement has exceeded statement_timeout",
-    };
-    Err(error(SqlState::QueryCanceled, message, "").into())
+        done = work => Ok(done),
+        interrupt = connection.interrupted() => Err(interrupt.into()),
+        () = sleep_until(deadline) => Err(Interrupt::Timeout.into()),
+    }
 }
 
 /// Without a deadline, it never returns.

@@ -12,10 +12,12 @@ use uuid::Uuid;
 use vltava_schemas::calendar::{self, DAY};
 use vltava_sql::{Cell, Column, ColumnType, Modifier, SqlError, quoted_element, read_cells};
 
+pub(crate) use self::copy::CopyWriter;
 pub(crate) use self::interval::IntervalStyle;
 pub(crate) use self::parameters::{arguments, parameter_type};
 use crate::messages::violation;
 
+mod copy;
 mod interval;
 mod numeric;
 mod parameters;

@@ -9,7 +9,7 @@ use vltava_access::Access;
 use vltava_base::limits::quotas::ClientQuota;
 use vltava_base::resources::Reservation;
 use vltava_base::tasks::{WorkTime, spawn, spawn_blocking};
-use vltava_sql::ast::Statement;
+use vltava_sql::ast::{Insert, Statement};
 use vltava_sql::response::Line;
 use vltava_sql::{Argument, ColumnType, Span, SqlError, SqlState};
 use vltava_statements::SqlAccess;
@@ -18,7 +18,7 @@ use super::capacity::{Activity, Capacity};
 use super::lookup::Reused;
 use super::session::{ADMISSION_WAIT, Session, Stop};
 use super::statements::prepared::{self, Options, Prepared};
-use super::statements::write;
+use super::statements::{copy, write};
 use super::writes::{Writes, unknown_outcome};
 use crate::FrontEnd;
 
@@ -141,6 +141,29 @@ impl Client {
         let staged = self
             .call(move |session| write::stage(session, &prepared, &arguments, &options, buffered));
         writes.add(staged.await?)
+    }
+
+    /// Checks a `COPY FROM` before its data is sent, and returns the number of its columns.
+    pub async fn check_copy(&self, insert: &Insert) -> Result<usize, SqlError> {
+        let statement = Statement::Insert(insert.clone());
+        self.call(move |session| copy::check(session, &statement)).await
+    }
+
+    /// Like [`Self::stage`], for a `COPY FROM`. `memory` is that of `data`, and is held for as long as that.
+    pub async fn stage_copy(
+        &self,
+        insert: &Insert,
+        (data, memory): (Vec<u8>, Vec<Reservation>),
+        writes: &mut Writes,
+    ) -> Result<u64, SqlError> {
+        let mut insert = insert.clone();
+        insert.copy.as_mut().expect("the statement is a COPY").data = Some(data);
+        let buffered = writes.memory;
+        let staged = self.call(move |session| {
+            let _memory = memory;
+            write::stage(session, &Statement::Insert(insert), &[], buffered)
+        });
+        Ok(writes.push(staged.await?))
     }
 
     /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.

@@ -33,6 +33,9 @@ pub(super) fn locate(
 ) -> Result<(), Stop> {
     let topic = write.topic();
     session.begin_reading(topic, Span::default())?;
+    if records.is_empty() {
+        return Ok(());
+    }
     let exact = records.iter().filter_map(|it| it.key.as_deref()).map(Bytes::copy_from_slice);
     let keys = Keys { exact: exact.collect(), prefixes: Vec::new() };
     let mut locations: Locations =

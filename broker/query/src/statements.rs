@@ -1,6 +1,7 @@
 //! Runs the statements of a request, one after the other.
 
 mod confirmation;
+pub(super) mod copy;
 pub(super) mod fresh;
 mod index;
 mod lists;
@@ -48,6 +49,7 @@ struct Runner<'a> {
 /// Returns the last line of the response. No statement runs unless all can be parsed.
 pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop> {
     let statements = session.prepare(|| vltava_sql::parse(&request.sql))??;
+    statements.iter().try_for_each(copy::reject_without_connection)?;
     let is_session = |it: &Statement| matches!(it, Statement::Session(_));
     // A setting lasts only for its request, so it would have no effect as the last statement.
     if statements.iter().any(|it| is_session(it) && settings_of_request(it).is_none())

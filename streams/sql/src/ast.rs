@@ -2,8 +2,10 @@
 
 #![allow(missing_docs)] // The names are SQL's.
 
+mod copy;
 mod write;
 
+pub use self::copy::{CopyColumns, CopyFormat, CopyHeader, CopyInput, CopyOptions};
 pub use self::write::{InsertQuery, RowsText, Update};
 use crate::error::Span;
 
@@ -222,6 +224,8 @@ pub struct Insert {
     pub rows: Vec<Vec<Expr>>,
     /// The further rows of a long statement.
     pub more_rows: Vec<RowsText>,
+    /// For `COPY FROM`, which has no other rows.
+    pub copy: Option<Box<CopyInput>>,
 }
 
 /// `DELETE FROM table [alias] [USING relations] [WHERE filter]`
@@ -293,6 +297,13 @@ pub enum SessionStatement {
         count: Option<u64>,
     },
     Close(Option<String>),
+    /// `COPY … TO STDOUT`. Its query is a [`Statement::Select`], also if it names a table.
+    CopyTo {
+        query: Box<Statement>,
+        options: Box<CopyOptions>,
+    },
+    /// `COPY … FROM STDIN`, as an `INSERT` with [`Insert::copy`].
+    CopyFrom(Box<Insert>),
 }
 
 /// `set_config(name, value, is_local)`, or `current_setting(name)`, which has no `change`.

@@ -10,7 +10,7 @@
 //! dialect       what `sqlparser` may do: PostgreSQL's precedence, and a bounded amount of work
 //! expression    its trees to ours
 //! cursor        the place in the tokens
-//! pattern, relation, grouping, query, session, set_config, views, write, statement, long_insert
+//! pattern, relation, grouping, query, copy, session, set_config, views, write, statement, long_insert
 //! ```
 //!
 //! **Invariant:** the time is linear in the text, and every tree is shallow enough for recursion on a stack
@@ -19,6 +19,7 @@
 use crate::ast::{Query, Statement};
 use crate::error::{SqlError, SqlState};
 
+mod copy;
 mod cursor;
 mod dialect;
 mod expression;

@@ -1,6 +1,7 @@
 //! Turns `INSERT`, `UPDATE` and `DELETE` into records.
 
 mod change;
+mod copy;
 mod keys;
 mod reading;
 mod staging;
@@ -17,7 +18,9 @@ use self::reading::Reading;
 pub use self::reading::{Position, Selection};
 pub use self::staging::Staging;
 use self::target::{KEY, RANDOM_UUID, TIME, Target, TargetColumn};
-use crate::ast::{Delete, Expr, ExprKind, Insert, Name, RowsText, Statement, TableName, Update};
+use crate::ast::{
+    CopyInput, Delete, Expr, ExprKind, Insert, Name, RowsText, Statement, TableName, Update,
+};
 use crate::catalog::Catalog;
 use crate::column::{Argument, ColumnType, Shape};
 use crate::declaration::Declaration;
@@ -89,6 +92,7 @@ pub struct Write<'s> {
 #[derive(Debug)]
 enum Rows<'s> {
     Inserted(&'s [Vec<Expr>], &'s [RowsText]),
+    Copied(&'s CopyInput),
     Deleted(Vec<Vec<Choices<'s>>>),
     Read(Box<Reading<'s>>),
 }
@@ -117,11 +121,19 @@ impl<'s> Write<'s> {
     fn of_insert(insert: &'s Insert, target: Target) -> Result<Self, SqlError> {
         let span = insert.table.span;
         let columns: Vec<TargetColumn> = if insert.columns.is_empty() {
-            target.columns.iter().take(insert.rows[0].len()).cloned().collect()
+            target
+                .columns
+                .iter()
+                .take(insert.rows.first().map_or(usize::MAX, Vec::len))
+                .cloned()
+                .collect()
         } else {
             insert.columns.iter().map(|name| target.column(name)).collect::<Result<_, _>>()?
         };
-        let rows = Rows::Inserted(&insert.rows, &insert.more_rows);
+        let rows = insert
+            .copy
+            .as_deref()
+            .map_or(Rows::Inserted(&insert.rows, &insert.more_rows), Rows::Copied);
         let write = Self { span, target, columns, rows };
         write.check_lengths(&insert.rows)?;
         Ok(write)
@@ -215,6 +227,7 @@ impl<'s> Write<'s> {
                     note(&parse_rows(piece).expect("the statement was parsed"));
                 }
             }
+            Rows::Copied(_) => {}
             Rows::Deleted(rows) => {
                 for (choices, column) in rows.iter().flat_map(|row| row.iter().zip(&self.columns)) {
                     let ty = if choices.is_array { column.ty.array() } else { column.ty };
@@ -251,6 +264,7 @@ impl<'s> Write<'s> {
                     }
                     Ok(records)
                 }
+                Rows::Copied(input) => self.copied_records(input, run.staging),
                 Rows::Deleted(rows) => {
                     let mut keys = BTreeSet::new();
                     rows.iter().try_for_each(|row| run.delete(&self.columns, row, &mut keys))?;

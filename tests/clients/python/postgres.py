@@ -8,6 +8,7 @@ import sys
 from contextlib import contextmanager
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
+from io import BytesIO
 
 import psycopg
 from psycopg.types.json import Jsonb
@@ -55,6 +56,11 @@ def use_psycopg(statements):
             connection.cursor().executemany(INSERT, [(key, "committed") for key in range(8)])
             with connection.transaction(force_rollback=True):
                 connection.execute(INSERT, (20, "rolled back"))
+        with step("a copy"), connection.cursor() as cursor:
+            with cursor.copy("COPY items FROM STDIN") as copy:
+                copy.write_row([12, *ITEM])
+            with cursor.copy("COPY (SELECT * FROM items WHERE id > %s ORDER BY id) TO STDOUT", [2]) as copy:
+                print(*copy.rows(), cursor.statusmessage, sep="\n")
         with step("a batch fails"):
             connection.cursor().executemany(INSERT, [("21", "valid"), ("x", "invalid"), ("22", "skipped")])
     with psycopg.connect() as connection:
@@ -77,6 +83,10 @@ async def use_pool(statements):
                 print([tuple(row) for row in await pool.fetch(statement)])
         with step("a write"):
             print(await pool.execute("INSERT INTO notes VALUES ($1, $2)", 1, "pool"), await pool.fetch("SELECT * FROM notes"))
+        with step("a copy"):
+            data = BytesIO()
+            print(await pool.copy_to_table("notes", source=BytesIO(b'2,"a,b"\n3,\n'), format="csv"))
+            print(await pool.copy_from_query("SELECT * FROM notes ORDER BY id", output=data, header=True), data.getvalue())
         with step("a setting ends with its use of the connection"):
             print(await pool.fetchval("SELECT set_config($1, $2, $3)", "lock_timeout", "5s", False))
             print(await pool.fetchval("SHOW lock_timeout"))

@@ -64,10 +64,7 @@ impl Session {
 
     /// Runs a statement that changes rows or the catalog. Returns the number of rows.
     async fn change(&mut self, prepared: &Arc<Prepared>, portal: &mut Portal) -> Result<u64, Stop> {
-        if self.settings.is_read_only() {
-            let message = "a read-only transaction cannot change anything";
-            return Err(error(SqlState::ReadOnlySqlTransaction, message, "").into());
-        }
+        self.check_writable()?;
         let arguments = portal.take_arguments()?;
         if prepared.statement.is_write() {
             return self.write(prepared, arguments).await;
@@ -175,6 +172,14 @@ impl Session {
                 portal.sent += sent;
                 return Ok(format!("FETCH {sent}"));
             }
+            SessionStatement::CopyTo { options, .. } => {
+                let query = query.expect("COPY is prepared with its query");
+                let rows = Box::pin(self.copy_to(query, options, portal)).await?;
+                return Ok(format!("COPY {rows}"));
+            }
+            SessionStatement::CopyFrom(insert) => {
+                return Ok(format!("COPY {}", Box::pin(self.copy_from(insert, portal)).await?));
+            }
             SessionStatement::Close(Some(name)) => {
                 self.portals.remove(name).ok_or_else(|| portal::missing(name))?;
                 "CLOSE CURSOR"
@@ -185,6 +190,14 @@ impl Session {
             }
         };
         Ok(tag.to_owned())
+    }
+
+    pub(super) fn check_writable(&self) -> Result<(), SqlError> {
+        if self.settings.is_read_only() {
+            let message = "a read-only transaction cannot change anything";
+            return Err(error(SqlState::ReadOnlySqlTransaction, message, ""));
+        }
+        Ok(())
     }
 
     fn send_own_row(

@@ -12,7 +12,7 @@ use vltava_sql::{Argument, Span, SqlError, SqlState};
 
 use super::statement::{Command, Parsed};
 use super::{Session, Stop, error, sleep_until, wait};
-use crate::values;
+use crate::values::{self, CopyWriter};
 
 /// The longest time for which `FETCH` collects changes.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
@@ -34,6 +34,8 @@ pub(super) struct Portal {
     pub(super) is_held: bool,
     /// The rows that `FETCH` or `SHOW` has sent.
     pub(super) sent: u64,
+    /// For the query of a `COPY`.
+    pub(super) copy: Option<Box<CopyWriter>>,
     /// They are taken when it starts.
     arguments: Option<Vec<Argument>>,
     /// `None` before the start and after the end.
@@ -61,6 +63,7 @@ impl Portal {
             number: 0,
             is_held: false,
             sent: 0,
+            copy: None,
             arguments,
             response: None,
             memory: None,
@@ -208,7 +211,10 @@ impl Session {
                     let json = row.value.as_ref().map_or("{}", |it| it.get());
                     match values::data_row(json, columns, formats, style) {
                         Ok(row) => {
-                            self.connection.send(&row);
+                            match &mut portal.copy {
+                                Some(writer) => self.connection.send(&writer.row(&row)),
+                                None => self.connection.send(&row),
+                            }
                             sent += 1;
                         }
                         Err(misfit) if self.settings.options().tolerance.skips_errors => {
@@ -224,10 +230,11 @@ impl Session {
                     }
                 }
                 Some(Line::End {}) => portal.response = None,
-                Some(Line::Following {}) if rows_max == u64::MAX => self.notify(
-                    "most clients show no rows until a query ends; to follow changes, write \
+                Some(Line::Following {}) if rows_max == u64::MAX && portal.copy.is_none() => self
+                    .notify(
+                        "most clients show no rows until a query ends; to follow changes, write \
                      DECLARE c CURSOR FOR before the query, and repeat FETCH 100 FROM c",
-                ),
+                    ),
                 other => self.report(other)?,
             }
             self.connection.flush_if_full().await?;

@@ -32,7 +32,7 @@ pub(super) struct Parsed {
 
 pub(super) enum Command {
     Empty,
-    /// The session runs it. `DECLARE` also has its query.
+    /// The session runs it. `DECLARE` and `COPY TO` also have their query.
     Session(SessionStatement, Option<Arc<Prepared>>),
     Sql(Arc<Prepared>),
 }
@@ -119,7 +119,8 @@ impl Session {
             Some(Statement::Session(statement)) => {
                 self.transaction.admit(Some(&statement))?;
                 let query = match &statement {
-                    SessionStatement::Declare { query, .. } => {
+                    SessionStatement::Declare { query, .. }
+                    | SessionStatement::CopyTo { query, .. } => {
                         Some(self.prepare_sql(Statement::clone(query), &given).await?)
                     }
                     _ => None,

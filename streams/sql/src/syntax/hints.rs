@@ -64,7 +64,6 @@ const HINTS: &[(&str, &str, &str)] = &[
         "such DESCRIBE",
         "write DESCRIBE and the topic alone",
     ),
-    ("copy", "COPY", "SELECT reads rows, and INSERT writes them"),
     ("merge into", "MERGE", "INSERT replaces the row that has the same primary key"),
     ("listen|notify", "LISTEN or NOTIFY", "a cursor for a query with EMIT CHANGES follows a topic"),
     ("prepare|execute", "PREPARE or EXECUTE", "let the driver prepare the statement"),

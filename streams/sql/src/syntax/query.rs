@@ -7,7 +7,7 @@ use super::dialect::parameter_number;
 use super::tokens::{is, is_bare_alias, is_one_of};
 use crate::ast::{
     Argument, Expr, ExprKind, Limit, Name, Query, Relation, RelationKind, Select, SelectItem,
-    SetOperator,
+    SetOperator, TableName,
 };
 use crate::error::{Span, SqlError, SqlState};
 
@@ -283,6 +283,22 @@ pub(crate) fn query_of(select: Select) -> Query {
 /// The query `SELECT * FROM (query)`.
 pub(crate) fn select_all_of(span: Span, query: Query) -> Query {
     query_of(select_all(span, Box::new(query)))
+}
+
+/// The query `SELECT columns FROM table`. Without columns, it has `*`.
+pub(super) fn select_columns(table: TableName, columns: Vec<Name>) -> Query {
+    let span = table.span;
+    let item = |name: Name| {
+        let expr = Expr { span: name.span, kind: ExprKind::Path(vec![name]) };
+        SelectItem::Expr { expr, alias: None }
+    };
+    let mut items: Vec<_> = columns.into_iter().map(item).collect();
+    if items.is_empty() {
+        items.push(SelectItem::All { of: None, span });
+    }
+    let from =
+        Relation { kind: RelationKind::Named(table), alias: None, columns: Vec::new(), span };
+    query_of(Select { span, items, from: Some(from), ..Select::default() })
 }
 
 /// `SELECT * FROM (query)`

@@ -86,6 +86,8 @@ impl Cursor<'_> {
             self.declare_cursor()?
         } else if self.eat("FETCH") {
             self.fetch_from_cursor()?
+        } else if self.eat("COPY") {
+            self.copy()?
         } else if self.eat("CLOSE") {
             SessionStatement::Close(self.unless_all(Self::folded_name)?)
         } else {
@@ -172,7 +174,7 @@ impl Cursor<'_> {
         }
     }
 
-    fn setting_value(&mut self) -> Parsed<String> {
+    pub(super) fn setting_value(&mut self) -> Parsed<String> {
         let sign = if !self.eat("+") && self.eat("-") { "-" } else { "" };
         let value = match self.peek(0) {
             Token::Word(_) if sign.is_empty() => return self.folded_name(),

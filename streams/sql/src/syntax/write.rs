@@ -31,7 +31,7 @@ impl Cursor<'_> {
             self.expect("VALUES")?;
             self.inserted_rows()?
         };
-        Ok(Statement::Insert(Insert { table, columns, rows, more_rows: Vec::new() }))
+        Ok(Statement::Insert(Insert { table, columns, rows, more_rows: Vec::new(), copy: None }))
     }
 
     /// Parses what follows `VALUES`.

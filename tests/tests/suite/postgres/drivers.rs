@@ -15,6 +15,19 @@ const TABLES: &str = include_str!("../../../clients/postgres/tables.sql");
 /// What every program runs first, with one statement on each line.
 const STATEMENTS: &str = include_str!("../../../clients/postgres/statements.sql");
 const PSQL_SESSION: &str = include_str!("../../../clients/postgres/session.psql");
+/// Their data follows them in the script, so nothing can be put between these lines.
+const PSQL_COPIES: &str = r#"
+\copy notes (note, id) from stdin csv header
+note,id
+"two
+lines",7
+\.
+COPY notes FROM stdin (DELIMITER '|');
+8|\N
+\.
+\copy (SELECT * FROM notes ORDER BY id) to stdout with csv header
+\copy items (id, details) to '/dev/null'
+"#;
 
 /// Runs a program, and returns its output.
 type Program = fn(&Login) -> Tested<String>;
@@ -81,7 +94,7 @@ fn run_psql(login: &Login) -> Tested<String> {
     // PostgreSQL has further databases.
     login.execute("\\l")?;
     let script: Vec<_> = STATEMENTS.lines().chain(PSQL_SESSION.lines()).collect();
-    let script = script.join("\n\\echo > :SQLSTATE\n");
+    let script = script.join("\n\\echo > :SQLSTATE\n") + PSQL_COPIES;
     let output = login.run(psql().args(["--echo-queries", "--pset=null=NULL"]), &script)?;
     report::attach("error messages", &output.stderr);
     Ok(output.stdout)

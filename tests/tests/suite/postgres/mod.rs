@@ -1,6 +1,7 @@
 //! The PostgreSQL port: drivers against both Vltava and PostgreSQL, logins, and what only Vltava does.
 
 mod catalog;
+mod copy;
 mod dialects;
 mod drivers;
 mod fresh;
@@ -20,6 +21,7 @@ use vltava_tests::harness::{Broker, Need, Suite, Tested, process};
 
 pub(super) fn add(suite: &mut Suite) {
     catalog::add(suite);
+    copy::add(suite);
     dialects::add(suite);
     drivers::add(suite);
     fresh::add(suite);

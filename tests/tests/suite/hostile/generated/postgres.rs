@@ -74,6 +74,15 @@ pub(in super::super) fn messages_of_a_session_are_bounded() -> Tested {
     for message in single_messages() {
         target.mutate(&[startup()], &[message])?;
     }
+    for messages in copies() {
+        target.check_valid(&messages)?;
+        target.mutate(&[startup()], &messages)?;
+    }
+    // The client cancels its COPY, or interrupts it with another message.
+    let [copy, ..] = copies();
+    for message in single_messages() {
+        target.mutate(&[&[startup()][..], &copy[..2]].concat(), &[message])?;
+    }
     for (ty, fields) in binary_values() {
         let test = if ty == Type::TEXT_ARRAY { "'a' = ANY($1)" } else { "$1" };
         let query = |value: &[u8]| [parse(&format!("SELECT {test}"), &ty), bind(value), execute()];
@@ -201,6 +210,20 @@ fn extended_query() -> Vec<Message> {
         |kind: &'static str, target: u8| (kind, vec![Value::Number(vec![target]), text("")]);
     let lookup = parse("SELECT id FROM t WHERE id = $1", &Type::TEXT);
     vec![lookup, named("D", b'S'), bind(b"a"), execute(), named("C", b'P')]
+}
+
+/// `COPY FROM` in a simple and in an extended query, and `COPY TO`.
+fn copies() -> [Vec<Message>; 3] {
+    let data = |bytes: &[u8]| ("d", vec![Value::Number(bytes.into())]);
+    let done = || ("c", Vec::new());
+    let query = |query: &str| ("Q", vec![text(query)]);
+    let parse = parse("COPY t FROM STDIN (FORMAT csv, HEADER)", &Type::TEXT);
+    let sync = ("S", Vec::new());
+    [
+        vec![query("COPY t FROM STDIN"), data(b"\\x62\n"), done()],
+        vec![parse, bind(b"a"), execute(), sync, data(b"id\n\"b\"\n"), done()],
+        vec![query("COPY t TO STDOUT (FORMAT binary)")],
+    ]
 }
 
 /// The other types, including a function call, the data of a copy and an unknown type.
