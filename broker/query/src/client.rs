@@ -138,8 +138,9 @@ impl Client {
         let prepared = Arc::clone(prepared);
         let buffered = writes.memory;
         let options = Options { uncommitted: writes.topics(), ..options };
-        let staged = self
-            .call(move |session| write::stage(session, &prepared, &arguments, &options, buffered));
+        let staged = self.call(move |session| {
+            write::stage_prepared(session, &prepared, &arguments, &options, buffered)
+        });
         writes.add(staged.await?)
     }
 

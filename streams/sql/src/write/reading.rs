@@ -21,6 +21,7 @@ use crate::compile::Plan;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::children;
 use crate::pg_catalog::names::without_schema;
+use crate::plan::inference::is_assignable;
 use crate::plan::prepared::Signature;
 use crate::plan::tree::Source;
 use crate::run::Row;
@@ -374,7 +375,9 @@ impl<'a> Execution<'a> {
                 Origin::Literal(expr) if expr.is_default() => continue,
                 Origin::Literal(expr) => self.value(column, expr)?,
                 Origin::Selected(slot, ty) => {
-                    let value = self.converted(column, slots[slot], ty);
+                    let value = self
+                        .converted(column, slots[slot], ty)
+                        .and_then(|it| column.fit_length(it));
                     value.map_err(|it| it.within(&column.name)).map_err(failed_at(*span))?
                 }
             };
@@ -412,11 +415,7 @@ impl TargetColumn {
         let Some(ty) = ty.filter(|_| self.cast.is_some_and(|it| it.is_typed)) else {
             return Ok(());
         };
-        let is_text = matches!(
-            (self.ty, ty),
-            (ColumnType::Text, _) | (ColumnType::Array(ColumnType::Text), ColumnType::Array(_))
-        );
-        if is_text || self.ty.common(ty).is_some() {
+        if is_assignable(ty, self.ty) {
             return Ok(());
         }
         let (name, own) = (&self.name, self.ty.name());

@@ -493,7 +493,7 @@ fn has_parameter(expr: &Expr) -> bool {
 }
 
 /// Whether PostgreSQL converts a value for a column without an explicit cast.
-fn is_assignable(from: ColumnType, to: ColumnType) -> bool {
+pub(crate) fn is_assignable(from: ColumnType, to: ColumnType) -> bool {
     match (from, to) {
         (Array(from), Array(to)) => is_assignable(*from, *to),
         _ => to == Text || from.common(to).is_some(),
