@@ -90,6 +90,8 @@ pub(crate) enum Needs {
     Nothing,
     /// Its columns, if it has a primary key.
     Key,
+    /// Its columns, if one of them has a default.
+    Defaults,
     Columns,
 }
 

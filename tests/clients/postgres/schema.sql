@@ -1,7 +1,8 @@
 -- What the tools that inspect a schema find on both servers.
 CREATE TABLE customers (
-  id bigint PRIMARY KEY, name text NOT NULL, token uuid, tags text[], active boolean, rank smallint, weight double precision,
-  joined date, opens timestamp, seen timestamptz, waits interval, details jsonb
+  id bigint PRIMARY KEY, name text NOT NULL DEFAULT 'n''a', token uuid DEFAULT gen_random_uuid(),
+  tags text[], active boolean DEFAULT true, rank smallint DEFAULT 0, weight double precision,
+  joined date, opens timestamp, seen timestamptz DEFAULT now(), waits interval, details jsonb
 );
 CREATE TABLE "Lines" (note text, "order" integer, "Item" bigint, price numeric(12, 2) NOT NULL, share numeric, PRIMARY KEY ("Item", "order"));
 INSERT INTO customers (id, name) VALUES (1, 'Ada'), (2, 'Bob');

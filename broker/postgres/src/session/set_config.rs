@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use vltava_sql::ast::{SettingCall, SettingOperand};
-use vltava_sql::{Argument, Column, ColumnType, SqlError, SqlState};
+use vltava_sql::{Argument, Column, ColumnType, Modifier, SqlError, SqlState};
 
 use super::error;
 use super::settings::{Settings, parse_boolean};
@@ -33,6 +33,7 @@ pub(super) fn columns(calls: &[SettingCall]) -> Vec<Column> {
         name: call.label.clone(),
         field: index.to_string(),
         ty: ColumnType::Text,
+        modifier: Modifier::None,
     };
     calls.iter().enumerate().map(column).collect()
 }

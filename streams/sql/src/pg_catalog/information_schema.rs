@@ -104,6 +104,7 @@ fn column_row(table: &Table, position: usize, column: &Column) -> Json {
     json!({
         "column_name": column.name, "ordinal_position": position, "dtd_identifier": position.to_string(),
         "is_nullable": yes_or_no(!table.is_not_null(&column.name)), "data_type": data_type,
+        "column_default": table.default_of(column),
         "udt_catalog": DATABASE, "udt_schema": "pg_catalog", "udt_name": own_name,
         "character_octet_length": (ty == ColumnType::Text).then_some(TEXT_BYTES),
         "numeric_precision_radix": radix, "numeric_precision": precision, "numeric_scale": scale,

@@ -28,6 +28,7 @@ pub(super) fn of(name: &str) -> Rows {
     match name {
         "pg_class" => Rows::per_table(["oid", "relname"], Needs::Nothing, classes),
         "pg_attribute" => Rows::per_table(["attrelid", ""], Needs::Columns, attributes),
+        "pg_attrdef" => Rows::per_table(["adrelid", ""], Needs::Defaults, defaults),
         "pg_index" => Rows::per_table(["indrelid", ""], Needs::Key, index),
         "pg_constraint" => Rows::per_table(["conrelid", ""], Needs::Key, constraint),
         "pg_indexes" => Rows::per_table(["", "tablename"], Needs::Nothing, index_summary),
@@ -92,6 +93,7 @@ fn attributes(_: &Snapshot, table: &Table) -> Vec<Json> {
             "atttypmod": column.modifier.number(),
             "attndims": u8::from(matches!(column.ty, ColumnType::Array(_))),
             "attnotnull": oid == table.oid && table.is_not_null(&column.name),
+            "atthasdef": oid == table.oid && table.default_of(column).is_some(),
             "attlen": layout.length, "attbyval": layout.is_by_value, "attalign": layout.alignment,
             "attstorage": layout.storage, "attcollation": layout.collation,
             "attstattarget": -1, "attcacheoff": -1, "attislocal": true,
@@ -101,6 +103,15 @@ fn attributes(_: &Snapshot, table: &Table) -> Vec<Json> {
     let key =
         (1..).zip(table.key_columns()).map(|(at, (_, column))| row(table.key_oid, at, column));
     own.chain(key).collect()
+}
+
+/// A default has no OID of its own, so these rows have that of their table.
+fn defaults(_: &Snapshot, table: &Table) -> Vec<Json> {
+    let rows = table.numbered_columns().filter_map(|(position, column)| {
+        let text = table.default_of(column)?;
+        Some(json!({ "oid": table.oid, "adrelid": table.oid, "adnum": position, "adbin": text }))
+    });
+    rows.collect()
 }
 
 fn index(_: &Snapshot, table: &Table) -> Vec<Json> {

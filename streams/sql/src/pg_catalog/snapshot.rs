@@ -143,6 +143,16 @@ impl Table {
         })
     }
 
+    pub(crate) fn has_defaults(&self) -> bool {
+        self.declaration().is_some_and(|it| !it.defaults.is_empty())
+    }
+
+    /// The default of a column. As in PostgreSQL, a text in quotes has a cast.
+    pub(super) fn default_of(&self, column: &Column) -> Option<String> {
+        let text = self.declaration()?.default_of(&column.name).filter(|it| it != "NULL")?;
+        Some(if text.ends_with('\'') { format!("{text}::{}", column.ty.name()) } else { text })
+    }
+
     /// The columns of `SELECT *`, if its declaration gives all their types.
     pub(crate) fn declared_columns(&self, rules: Rules) -> Option<Vec<Column>> {
         let table = self.declaration().filter(|it| it.has_all_columns() && rules.applies(it))?;

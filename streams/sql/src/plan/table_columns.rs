@@ -58,9 +58,11 @@ pub(crate) fn find(
         for partners in nodes.iter().flat_map(|node| scan.partners(node, &scans)) {
             chosen.retain(|at| partners.iter().any(|it| it.passing.contains(at)));
         }
-        if scan.needs == Needs::Key {
-            chosen.retain(|at| !snapshot.tables[*at].key().is_empty());
-        }
+        chosen.retain(|at| match scan.needs {
+            Needs::Key => !snapshot.tables[*at].key().is_empty(),
+            Needs::Defaults => snapshot.tables[*at].has_defaults(),
+            Needs::Nothing | Needs::Columns => true,
+        });
         let described = chosen.iter().map(|at| &snapshot.tables[*at]);
         for table in described.filter(|it| scan.needs != Needs::Nothing && it.is_readable) {
             if table.columns.get().is_some() {

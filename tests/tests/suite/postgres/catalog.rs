@@ -98,11 +98,14 @@ fn hidden_topics_stay_hidden() -> Tested {
     run(
         &mut writer,
         "CREATE TABLE secret (id integer PRIMARY KEY); CREATE TABLE listed (secret_id integer PRIMARY KEY);
+         CREATE TABLE unread (note text DEFAULT 'secret');
          CREATE VIEW plain AS SELECT id FROM secret; CREATE VIEW secret_view AS SELECT * FROM listed;
          CREATE MATERIALIZED VIEW shared AS SELECT id FROM secret",
     )?;
     let mut rules = Rules::of(&broker, &user)?;
-    for (name, operation) in [("listed", DESCRIBE), ("plain", READ), ("shared", READ)] {
+    for (name, operation) in
+        [("listed", DESCRIBE), ("unread", DESCRIBE), ("plain", READ), ("shared", READ)]
+    {
         rules.allow_on(TOPIC, name, operation)?;
     }
     let oids = run(&mut writer, "SELECT oid FROM pg_class WHERE relname LIKE 'secret%'")?;
@@ -127,7 +130,10 @@ fn hidden_topics_stay_hidden() -> Tested {
     }
     let text = "SELECT relname, has_table_privilege(oid, 'select'), to_regclass('secret') FROM pg_class \
         ORDER BY 1";
-    assert_eq!(run(&mut reader, text)?, ["listed f NULL", "plain t NULL", "shared t NULL"]);
+    assert_eq!(
+        run(&mut reader, text)?,
+        ["listed f NULL", "plain t NULL", "shared t NULL", "unread f NULL"]
+    );
     assert_eq!(code(reader.batch_execute("SELECT 'secret'::regclass")), "42P01");
     assert_eq!(run(&mut reader, "SELECT current_user, 1")?, [format!("{user} 1")]);
     Ok(())
