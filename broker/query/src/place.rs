@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use vltava_base::resources::{Reservation, Use};
 use vltava_sql::response::Line;
-use vltava_sql::{Plan, is_catalog_topic};
+use vltava_sql::{Plan, is_catalog_topic, is_computed_topic};
 
 use super::capacity::Activity;
 use super::session::{ADMISSION_WAIT, SAMPLES_PER_QUERY, SHORT_ADMISSION_WAIT, Session, Stop};
@@ -56,9 +56,10 @@ impl QueryPlace {
         lookups: Vec<Reservation>,
     ) -> Result<Self, Stop> {
         let mut bytes = session.query_bytes();
+        let topics = || plan.reads.iter().map(|input| input.topic.as_str());
         let kind = if is_stream {
             Kind::Stream
-        } else if plan.reads.iter().all(|input| is_catalog_topic(&input.topic)) {
+        } else if topics().all(is_computed_topic) && topics().any(is_catalog_topic) {
             if !session.access().memory(Use::Queries).has(bytes) {
                 bytes /= SAMPLES_PER_QUERY;
             }
