@@ -66,7 +66,7 @@ pub struct Resources {
     /// The work at which the task of a query is full.
     pub(crate) work_max: usize,
     /// What is left of the task's turn on a stream thread.
-    pub(super) slice: Slice,
+    pub(crate) slice: Slice,
     /// The bytes that the task has read and written since they were last charged.
     pub(crate) usage: Usage,
     /// Records read, without watermarks and without tables that are only looked up.

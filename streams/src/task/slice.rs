@@ -97,6 +97,11 @@ impl Slice {
         self.is_over
     }
 
+    /// Whether the pipeline is paused or ending.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.halted.get()
+    }
+
     /// The time since the first record or timer, if the limit is a time.
     pub(crate) fn elapsed(&self) -> Duration {
         self.clock.as_ref().map_or(Duration::ZERO, |clock| clock.begun.elapsed())

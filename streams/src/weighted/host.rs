@@ -300,8 +300,12 @@ impl<'a> Flush<'a> {
     }
 
     fn can_call(&self) -> bool {
+        let Resources { paged, slice, .. } = &*self.cx.task;
+        // A whole budget can take seconds. A pause or a stop waits for only one page of it.
+        let page = paged.page_rows;
+        let unusable_rows = if slice.is_halted() { page.saturating_pow(2) - page } else { 0 };
         !self.has_emitted_left
-            && self.budget.rows > 0
+            && self.budget.rows > unusable_rows
             && self.step_bytes() <= self.budget.bytes
             && self.cx.task.step_work() < self.budget.work
     }

@@ -1,6 +1,8 @@
 //! The host of weighted operators, in tasks with changelogs.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Instant;
 
 use vltava_streams::log_access::AppendError;
@@ -185,6 +187,32 @@ fn state_limit_stops_the_task_without_losing_a_change() {
     log.set("in", "a", Some("80"));
     assert!(stop_reason(&start(topology().limits(limits), &log, &threads)).contains("state_limit"));
     assert_eq!(count(&log, &start(topology(), &log, &threads)), "80");
+}
+
+#[test]
+fn pause_leaves_the_rest_of_a_long_flush_for_later() {
+    let log = MemoryLog::new(&[("in", 1)]);
+    let threads = runtime();
+    let (mapped, is_paused) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let topology = counting(0, |rows| {
+        let (mapped, is_paused) = (mapped.clone(), is_paused.clone());
+        expand(rows).map(b"", move |_, row, out| {
+            mapped.fetch_add(1, SeqCst);
+            until("the pause", || is_paused.load(SeqCst));
+            out.emit(b"", row);
+            Ok(())
+        })
+    });
+    let pipeline = start(topology, &log, &threads);
+    log.set("in", "a", Some("10000"));
+    until("the first row", || mapped.load(SeqCst) > 0);
+    pipeline.pause();
+    is_paused.store(true, SeqCst);
+    until("the end of the step", || !pipeline.is_running());
+    assert!(mapped.load(SeqCst) <= 1000, "{mapped:?} rows");
+    pipeline.resume();
+    until("the resumption", || pipeline.is_running() && !pipeline.is_resuming());
+    assert_eq!(count(&log, &pipeline), "9999");
 }
 
 #[test]
