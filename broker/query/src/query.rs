@@ -227,7 +227,7 @@ impl Query {
         }
         // A write has waited for the transactions that were open when it began.
         let warns_of_held = !self.is_stream && self.kept.is_none();
-        if let Some(mut kept) = self.kept {
+        if let Some(mut kept) = self.kept.take() {
             kept.add(answer.rows)?;
             answer.rows = kept.rows;
         }

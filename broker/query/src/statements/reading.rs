@@ -61,7 +61,7 @@ impl Runner<'_> {
         let reads_itself = write.is_table() && plan.reads.iter().any(|it| it.topic == name);
         let mut reads = Reads::default();
         if reads_itself && self.uncommitted().contains(&topic) {
-            self.check_keys(write, topic)?;
+            self.check_written_keys(write, topic)?;
             reads.named =
                 self.session.prepare(|| write.named_keys(selection, arguments, staging))?;
         }
@@ -104,7 +104,8 @@ impl Runner<'_> {
         self.session.begin_reading(topic, *span)?;
         let mut uncommitted = self.uncommitted().to_vec();
         uncommitted.retain(|it| Some(*it) != allowed);
-        let flush = self.session.access().flush(topic, self.tolerance.skips_errors, &uncommitted);
+        let (topics, skips_errors) = ([topic.as_str()], self.tolerance.skips_errors);
+        let flush = self.session.access().flush(&topics, skips_errors, &uncommitted);
         let flushed = self.session.wait(async { tokio::time::timeout(WAIT_MAX, flush).await })?;
         let flushed = flushed.map_err(|_| {
             let message = format!(

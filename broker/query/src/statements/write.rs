@@ -172,7 +172,7 @@ impl Runner<'_> {
         let topic = image.id;
         let staging = &mut Staging::new(access.clock().now(), random(), buffered);
         if write.makes_keys() {
-            self.check_keys(&write, topic)?;
+            self.check_written_keys(&write, topic)?;
         }
         let (mut records, reads) = if write.reads() {
             let (records, reads) = self.read_for_write(&write, topic, arguments, staging)?;
@@ -210,7 +210,11 @@ impl Runner<'_> {
     }
 
     /// Checks that the rows of a table have the keys that a statement makes.
-    pub(super) fn check_keys(&mut self, write: &Write<'_>, topic: TopicId) -> Result<(), Stop> {
+    pub(super) fn check_written_keys(
+        &mut self,
+        write: &Write<'_>,
+        topic: TopicId,
+    ) -> Result<(), Stop> {
         let name = write.topic();
         // With an index on the primary key, a row with another key already fails each scan.
         let primary_key = self.topics.declaration(name).ok().flatten().map(|it| it.primary_key);
