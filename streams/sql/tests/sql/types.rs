@@ -133,7 +133,7 @@ fn insert_accepts_the_parameters_that_postgresql_accepts() {
     ] {
         let insert = statement(&format!("INSERT INTO w (_key, {column}) VALUES ('k', {value})"));
         let arguments = [Argument { ty: ColumnType::Text, text: Some(text.to_owned()) }];
-        let records = Write::new(&insert, &cluster).unwrap().records(&arguments, START, 0);
+        let records = Write::new(&insert, &cluster).unwrap().records(&arguments, &mut staging());
         assert_eq!(records.err().map(|it| it.state.code()), state, "{value}");
     }
 }
