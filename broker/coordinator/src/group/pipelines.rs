@@ -1,11 +1,13 @@
-//! Protects the offsets of a pipeline that has repartition topics.
+//! Protects the offsets of a pipeline that has repartition topics, and those of a materialized view.
 //!
 //! A task whose offset moves back clears its state, but the tasks after it keep theirs, and would count the
 //! records twice. So only the pipeline itself and a reset of the whole pipeline may move these offsets back.
 //! They cannot be deleted and do not expire either, because any later commit would then pass as the first.
 //! The protection ends when the repartition topics are deleted.
+//!
+//! A view must read each record once, so a client can only move its offsets past records that were deleted.
 
-use vltava_metadata::statements::{base_name, namespace_of};
+use vltava_metadata::statements::{Phase, base_name, namespace_of};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, REPARTITION_PREFIX, TopicPartition};
 
@@ -23,9 +25,10 @@ pub const OF_RESET: &str = "vltava-reset";
 pub const PROTECTED_ERROR: ErrorCode = ErrorCode::PolicyViolation;
 
 /// The explanation of [`PROTECTED_ERROR`] for users. The responses have no field for a message.
-pub const PROTECTED_REASON: &str = "the group belongs to a pipeline with `group_by` or `repartition`, which \
-    would count records twice if its offsets were moved back or deleted: use `vltava pipeline reset`, which \
-    also clears its state";
+pub const PROTECTED_REASON: &str = "the group belongs to a materialized view or to a pipeline. The offsets of \
+    a view can only skip deleted records: to compute it again, use `CREATE OR REPLACE MATERIALIZED VIEW`. A \
+    pipeline with `group_by` or `repartition` would count records twice if its offsets were moved back or \
+    deleted: use `vltava pipeline reset`, which also clears its state";
 
 /// Whether an offset of this topic shows that the offsets of the group are protected.
 pub fn is_own_repartition(group_id: &str, topic: &str) -> bool {
@@ -43,8 +46,12 @@ impl OffsetCommitRequest {
 }
 
 impl GroupShard {
-    /// Whether a client's request would move protected offsets back, or delete them.
+    /// Whether a client's request would move protected offsets back or delete them, or would harm a view.
     pub(super) fn harms_pipeline(&self, group_id: &GroupId, request: &GroupRequest) -> bool {
+        let statement = self.metadata.statements.get::<str>(group_id);
+        if statement.is_some_and(|it| it.uses.is_view && it.phase != Phase::Dropping) {
+            return self.harms_view(group_id, request);
+        }
         let may_harm = match request {
             GroupRequest::OffsetCommit(commit) => {
                 !commit.resets_pipeline() && self.moves_back(group_id, commit)
@@ -56,6 +63,20 @@ impl GroupShard {
             _ => false,
         };
         may_harm && self.is_protected(group_id)
+    }
+
+    fn harms_view(&self, group_id: &GroupId, request: &GroupRequest) -> bool {
+        match request {
+            GroupRequest::OffsetCommit(commit) => {
+                let mut offsets = commit.topics.iter().flat_map(|topic| &topic.partitions);
+                offsets.any(|(_, new)| new.offset > new.log_start_offset)
+                    || self.moves_back(group_id, commit)
+            }
+            GroupRequest::CommitInTransaction(_)
+            | GroupRequest::OffsetDelete(_)
+            | GroupRequest::Delete => true,
+            _ => false,
+        }
     }
 
     /// Whether the group belongs to a pipeline that has repartition topics.
