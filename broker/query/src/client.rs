@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 use vltava_access::Access;
+use vltava_access::freshness::Tolerance;
 use vltava_base::limits::quotas::ClientQuota;
 use vltava_base::resources::Reservation;
 use vltava_base::tasks::{WorkTime, spawn, spawn_blocking};
@@ -34,6 +35,8 @@ pub struct Client {
     front_end: FrontEnd,
     /// The dialect of its next queries. With `None`, they follow the cluster's setting.
     pub dialect: Option<u16>,
+    /// What the next statement that it prepares accepts of a view whose rows determine its types.
+    pub tolerance: Tolerance,
 }
 
 /// The lines of a running statement. Dropping it cancels the statement.
@@ -51,7 +54,7 @@ impl Client {
     pub fn new(access: Access, capacity: &Capacity, front_end: FrontEnd) -> Self {
         let quota = access.quota(front_end.client_id);
         let capacity = capacity.of_caller(&access);
-        Self { access, quota, capacity, front_end, dialect: None }
+        Self { access, quota, capacity, front_end, dialect: None, tolerance: Tolerance::default() }
     }
 
     /// Parses statements that are separated by semicolons.
@@ -203,6 +206,7 @@ impl Client {
         let (mut session, lines) =
             Session::new(self.access.clone(), self.capacity.clone(), self.front_end.clone());
         session.dialect = self.dialect;
+        session.tolerance = self.tolerance;
         (session, lines)
     }
 

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use vltava_access::Access;
+use vltava_access::freshness::Tolerance;
 use vltava_access::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_base::limits::quotas::ClientQuota;
 use vltava_base::resources::{Exhausted, Reservation, Use};
@@ -120,6 +121,8 @@ pub(super) struct Session {
     pub(super) must_scan: Option<String>,
     /// The value of `vltava.dialect`. `None` stands for the cluster's.
     pub(super) dialect: Option<u16>,
+    /// See [`Client::tolerance`](crate::Client::tolerance).
+    pub(super) tolerance: Tolerance,
 }
 
 impl Session {
@@ -138,6 +141,7 @@ impl Session {
             has_reported_quota: false,
             must_scan: None,
             dialect: None,
+            tolerance: Tolerance::default(),
             access,
             runtime,
             capacity,

@@ -139,6 +139,7 @@ impl Session {
     ) -> Result<Arc<Prepared>, Stop> {
         self.transaction.admit(None)?;
         self.client.dialect = self.settings.dialect();
+        self.client.tolerance = self.settings.options().tolerance;
         let work = Box::pin(self.client.prepare(statement, given));
         Ok(wait(&mut self.connection, self.deadline, work).await??)
     }

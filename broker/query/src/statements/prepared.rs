@@ -102,7 +102,7 @@ pub(crate) fn prepare(
 ) -> Result<Prepared, Stop> {
     let request = Request::default();
     let now = session.access().clock().now();
-    let mut runner = Runner::new(session, &request);
+    let mut runner = Runner { tolerance: session.tolerance, ..Runner::new(session, &request) };
     let mut prepared = Prepared::new(statement, types);
     if let Some((query, emit_changes)) = query_of(&prepared.statement) {
         runner.select_dialect(&prepared.statement)?;
@@ -218,10 +218,25 @@ impl Runner<'_> {
             shape
         } else {
             let name = Name { text: topic.to_owned(), span: Span::default() };
-            let (describer, is_sample) = self.examine(&name, table.as_ref())?;
-            let mut shape = self.session.prepare(|| describer.shape())?;
+            let examine = |runner: &mut Self| -> Result<(Shape, bool), Stop> {
+                let (describer, is_sample) = runner.examine(&name, table.as_ref())?;
+                Ok((runner.session.prepare(|| describer.shape())?, is_sample))
+            };
+            let is_empty =
+                |it: &Shape| matches!(it, Shape::Object { fields, .. } if fields.is_empty());
+            let (mut shape, mut is_sample) = examine(self)?;
+            if is_empty(&shape)
+                && self.session.access().metadata().view_owning(topic) == Some(topic)
+            {
+                // The view may still be filling. If the wait fails, the execution reports that.
+                let topics = [topic];
+                let wait = self.session.access().await_fresh(&topics, self.tolerance, &[]);
+                if self.session.wait(wait)?.is_ok() {
+                    (shape, is_sample) = examine(self)?;
+                }
+            }
             // A statement keeps its columns, also if it is prepared before a pipeline's first result.
-            if matches!(&shape, Shape::Object { fields, .. } if fields.is_empty()) {
+            if is_empty(&shape) {
                 shape = self.inspect_writer(topic, Plan::written_shape)?.unwrap_or(shape);
             }
             // A small topic is quickly read again, and may have just received its first records.
