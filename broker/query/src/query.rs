@@ -30,7 +30,8 @@ const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// An estimate of what the allocations of a row take besides its texts.
 const ALLOCATIONS_BYTES: usize = 64;
 
-const SKIP_HELP: &str = "to leave out such rows, run SET vltava.on_error = 'skip'";
+const SKIP_HELP: &str =
+    "to leave out such rows, put `SET vltava.on_error = 'skip';` before the query";
 
 /// A query in progress.
 pub(super) struct Query {

@@ -64,7 +64,11 @@ pub(super) fn view_error(rejection: &ViewRejection, span: Span) -> StatementErro
             SqlState::InvalidName,
             "use up to 249 letters, digits, `.`, `_` and `-`, and do not start with `__`",
         ),
-        ViewRejection::Taken(_) | ViewRejection::ViewName(_) => {
+        ViewRejection::Taken(_) => (
+            SqlState::DuplicateTable,
+            "choose another name, or drop the other one first; `vltava topic delete` deletes a topic that SQL does not own",
+        ),
+        ViewRejection::ViewName(_) => {
             (SqlState::DuplicateTable, "choose another name, or drop the other one first")
         }
         ViewRejection::Written(_) => (SqlState::DuplicateTable, "choose another name"),

@@ -173,9 +173,10 @@ impl SqlAccess<'_> {
             self.metadata().report_if_denied(needs, Resource::Topic(text.as_str().into()));
         }
         let (message, help) = match kind {
-            ObjectKind::Table => {
-                (format!("no table {text} is declared"), "SHOW TOPICS lists the tables")
-            }
+            ObjectKind::Table => (
+                format!("no table {text} is declared"),
+                "SHOW TOPICS lists the tables; `vltava topic delete` deletes any other topic",
+            ),
             _ => (format!("there is no {} {text}", kind.words()), "SHOW TOPICS lists the views"),
         };
         invalid(SqlState::UndefinedTable, *span, message, help)

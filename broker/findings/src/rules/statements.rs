@@ -56,8 +56,9 @@ fn problems(stats: &StatementStats) -> impl Iterator<Item = Problem> {
         level: Level::Warning,
         rule: Rule::PipelineRejects,
         title: format!("has {}", plural(stats.failing_rows, "failing row")),
-        cause: "The result lacks them until they are corrected or deleted. A database keeps the previous \
-                version of a row that it has rejected.".to_owned(),
+        cause: "The result lacks them until they are corrected or deleted. A record of a stream can be \
+                neither: replace the statement with one that accepts it or leaves it out. A database keeps \
+                the previous version of a row that it has rejected.".to_owned(),
         advice: "The pipeline's topic for errors has the rows and the reasons.",
     });
     let empty = stats.empty_partition.as_ref().filter(|_| stats.has_event_time);

@@ -53,6 +53,7 @@ const HINTS: &[(&str, &str, &str)] = &[
         "write DROP PIPELINE name, or run `vltava topic delete`",
     ),
     ("show streams|show tables|list", "such list", "write SHOW TOPICS or SHOW PIPELINES"),
+    ("show views|show materialized", "such list", "write SHOW TOPICS, which also lists the views"),
     ("show queries|show jobs", "such list", "write SHOW PIPELINES"),
     (
         "describe pipeline|show create|show pipeline",

@@ -101,6 +101,8 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("ALTER TABLE t ADD x int", "ALTER", "CREATE OR REPLACE TABLE"),
         ("ALTER VIEW v OWNER TO u", "ALTER", "RENAME TO"),
         ("SHOW CREATE PIPELINE p", "SHOW", "vltava pipeline describe"),
+        ("SHOW VIEWS", "SHOW", "SHOW TOPICS"),
+        ("SHOW MATERIALIZED VIEWS", "SHOW", "SHOW TOPICS"),
         ("DESCRIBE TABLE t", "DESCRIBE", "topic alone"),
         ("SELECT end FROM t", "end", "\"end\""),
         ("SELECT `a` FROM t", "`", "\" quotes"),
