@@ -265,7 +265,10 @@ impl Access {
             operations: vec![(TABLE.to_owned(), table.map_or(ConfigOperation::Delete, set))],
         };
         let extends = |old: &str| {
-            table.is_some_and(|new| Declaration::parse(old).is_ok_and(|old| new.extends(&old)))
+            // A view also has copies of the declarations of its other inputs.
+            table.zip(Declaration::parse(old).ok()).is_some_and(|(new, old)| {
+                (new.name == old.name || new.topic == old.topic) && new.extends(&old)
+            })
         };
         self.wait_for_audit_quota().await;
         let change = self.begin(|| actions::configure(&config));

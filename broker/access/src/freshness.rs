@@ -19,7 +19,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use vltava_base::resources::{FixedPool, Pool};
-use vltava_metadata::MetadataImage;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ids::{TopicId, TopicName};
 use vltava_sql::SqlError;
@@ -27,15 +26,17 @@ use vltava_sql::SqlError;
 pub use self::catch_up::{Reports, start};
 use self::commits::{OwnCommits, Unconfirmed};
 use self::graph::{Basis, Graph};
+pub use self::inputs::ChangedInput;
 use self::report::Report;
 pub use self::requests::{AwaitStable, ReachOffsets};
 use self::round::{Lag, Outcome};
 use self::waits::{Moment, Need, Waits};
-use super::Access;
+use super::{Access, Node};
 
 mod catch_up;
 mod commits;
 mod graph;
+mod inputs;
 mod report;
 mod requests;
 mod round;
@@ -137,14 +138,15 @@ impl Freshness {
     }
 
     /// The entry of a topic, unless that does not exist.
-    fn entry(&self, image: &MetadataImage, topic: &str) -> Option<Arc<Entry>> {
+    fn entry(&self, node: &Node, topic: &str) -> Option<Arc<Entry>> {
+        let image = &*node.metadata.image();
         if let Some((basis, entry)) = self.state.lock().entries.get_mut(topic)
             && basis.advance(image, &entry.graph)
         {
             return Some(entry.clone());
         }
         let topic = image.topic(topic)?;
-        let graph = Graph::of_topic(image, topic);
+        let graph = Graph::of_topic(node, image, topic);
         let entries = &mut self.state.lock().entries;
         if entries.len() > 2 * image.topic_count() {
             entries.retain(|name, _| image.topic(name).is_some());
@@ -251,7 +253,7 @@ impl Access {
 
     fn readable_entry(&self, topic: &str) -> Option<Arc<Entry>> {
         let may_read = self.metadata().may(Operation::Read, Resource::Topic(topic.into()));
-        may_read.then(|| self.node.freshness.entry(&self.node.metadata.image(), topic))?
+        may_read.then(|| self.node.freshness.entry(&self.node, topic))?
     }
 
     fn wait_permits(&self) -> Pool {
@@ -357,7 +359,7 @@ impl Access {
     ) -> Option<Result<Vec<String>, SqlError>> {
         let freshness = &self.node.freshness;
         loop {
-            let entry = freshness.entry(&self.node.metadata.image(), topic)?;
+            let entry = freshness.entry(&self.node, topic)?;
             let report = Report { access: self, entry: &entry };
             if let Some(halt) = &entry.graph.halt {
                 return Some(report.halted(halt));
@@ -373,7 +375,9 @@ impl Access {
             let is_new = began.number > need.arrival.number;
             match &*outcome {
                 Ok(all) => match report.first_error(all, skips_errors) {
-                    None => return Some(Ok(all.iter().map(|it| report.skipped(it)).collect())),
+                    None => {
+                        return Some(Ok(all.iter().filter_map(|it| report.skipped(it)).collect()));
+                    }
                     Some(it) if is_new => return Some(Err(Box::pin(report.failed(it)).await)),
                     Some(_) => {}
                 },

@@ -134,6 +134,9 @@ pub struct InputStart {
     pub offsets: Vec<Offset>,
     /// Whether the statement forgets the records of this topic if the topic is deleted.
     pub follows_deletion: bool,
+    /// Whether the statement reads it as a stream only because it was neither a table nor compacted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_plain_stream: bool,
 }
 
 /// The names that the newest records of a topic had when a statement was created.

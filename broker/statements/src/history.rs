@@ -161,7 +161,12 @@ impl SqlAccess<'_> {
             let first = first_offsets(&access, topic, start_in(plan, &input.topic), deadline).await;
             let mut offsets: Vec<_> = first.iter().map(|it| it.unwrap_or(Offset::ZERO)).collect();
             while offsets.pop_if(|last| *last == Offset::ZERO).is_some() {}
-            let start = InputStart { id: topic.id, offsets, follows_deletion: input.is_table };
+            let start = InputStart {
+                id: topic.id,
+                offsets,
+                follows_deletion: input.is_table,
+                is_plain_stream: plan.reads_as_plain_stream(&input.topic),
+            };
             starts.insert(input.topic.clone(), start);
         }
         starts
@@ -316,7 +321,12 @@ mod tests {
     #[test]
     fn loss_is_counted_from_where_the_statement_began() {
         let [own, other] = [1, 2].map(TopicId::from_bits);
-        let stream = InputStart { id: own, offsets: vec![Offset(5)], follows_deletion: false };
+        let stream = InputStart {
+            id: own,
+            offsets: vec![Offset(5)],
+            follows_deletion: false,
+            is_plain_stream: true,
+        };
         let table = InputStart { follows_deletion: true, ..stream.clone() };
         for (began, id, first, expected) in [
             (Some(&stream), own, [Some(5), Some(0)], None),

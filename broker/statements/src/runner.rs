@@ -13,9 +13,11 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep_until};
+use vltava_access::freshness::ChangedInput;
 use vltava_access::{Access, Node};
 use vltava_base::supervisor::Watchdog;
 use vltava_base::tasks;
+use vltava_metadata::MetadataImage;
 use vltava_metadata::statements::{Fence, Phase, Statement, Statements, Uses};
 use vltava_pipelines::Pipelines;
 use vltava_sql::Plan;
@@ -45,6 +47,8 @@ struct Basis {
     statement: Arc<Statement>,
     /// Why its owner may not run it.
     denial: Option<String>,
+    /// Why a materialized view would differ from its query.
+    changed_input: Option<ChangedInput>,
     /// Whether each input is a table; `None` if it does not exist.
     inputs: Vec<Option<bool>>,
     /// Whether an output for a stream has become a table.
@@ -68,6 +72,8 @@ enum Event {
 struct Runner {
     node: Arc<Node>,
     wanted: BTreeMap<String, Basis>,
+    /// The metadata from which `wanted` was made.
+    image: Arc<MetadataImage>,
     slots: BTreeMap<String, (Basis, State)>,
     events: UnboundedSender<Event>,
 }
@@ -78,6 +84,7 @@ pub(super) fn start(node: &Arc<Node>) {
     let runner = Runner {
         node: node.clone(),
         wanted: BTreeMap::new(),
+        image: node.metadata.image(),
         slots: BTreeMap::new(),
         events: sender,
     };
@@ -101,7 +108,9 @@ async fn run(runner: &mut Runner, events: &mut UnboundedReceiver<Event>, watchdo
     while let Some(statements) = node.pipelines.statements() {
         let pass = watchdog.pass();
         if has_changed {
-            runner.wanted = wanted(&node, &statements);
+            let image = node.metadata.image();
+            runner.wanted = wanted(runner, &image, &statements);
+            runner.image = image;
         }
         runner.stop_outdated();
         runner.start_missing();
@@ -138,9 +147,12 @@ fn stop_without_permission(node: &Arc<Node>) {
     });
 }
 
-fn wanted(node: &Arc<Node>, statements: &Statements) -> BTreeMap<String, Basis> {
-    let access = system(node);
-    let image = node.metadata.image();
+fn wanted(
+    runner: &Runner,
+    image: &MetadataImage,
+    statements: &Statements,
+) -> BTreeMap<String, Basis> {
+    let access = system(&runner.node);
     if image.is_restoring() {
         return BTreeMap::new();
     }
@@ -151,6 +163,7 @@ fn wanted(node: &Arc<Node>, statements: &Statements) -> BTreeMap<String, Basis> 
         let basis = Basis {
             statement: statement.clone(),
             denial: access.authorize_statement(name, statement).err(),
+            changed_input: runner.changed_input(image, name, statement),
             inputs: reads.keys().map(is_table).collect(),
             has_foreign_table: streams.any(|topic| is_table(topic) == Some(true)),
         };
@@ -160,6 +173,26 @@ fn wanted(node: &Arc<Node>, statements: &Statements) -> BTreeMap<String, Basis> 
 }
 
 impl Runner {
+    /// The search parses declarations, so it is repeated only if its result can have changed.
+    fn changed_input(
+        &self,
+        image: &MetadataImage,
+        name: &str,
+        statement: &Arc<Statement>,
+    ) -> Option<ChangedInput> {
+        let is_unchanged = |topic: &String| {
+            image.topic(topic).map(Arc::as_ptr) == self.image.topic(topic).map(Arc::as_ptr)
+        };
+        if let Some(known) = self.wanted.get(name)
+            && Arc::ptr_eq(&known.statement, statement)
+            && Arc::ptr_eq(&self.image.cluster_config, &image.cluster_config)
+            && statement.uses.reads.keys().all(is_unchanged)
+        {
+            return known.changed_input.clone();
+        }
+        ChangedInput::find(&self.node, image, &statement.uses)
+    }
+
     fn count(&self, is_in: fn(&State) -> bool) -> usize {
         self.slots.values().filter(|(_, state)| is_in(state)).count()
     }
@@ -204,7 +237,9 @@ impl Runner {
     fn start_missing(&mut self) {
         let mut starting = self.count(|state| matches!(state, State::Starting));
         for (name, basis) in &self.wanted {
-            if let Some(reason) = &basis.denial {
+            let changed = basis.changed_input.as_ref();
+            let changed = changed.map(|it| format!("it {}: {}", it.cause(), it.remedy()));
+            if let Some(reason) = basis.denial.as_ref().or(changed.as_ref()) {
                 if !self.node.pipelines.has_failed(name) {
                     fail(&self.node.pipelines, &basis.statement.fence(name), reason);
                 }

@@ -61,7 +61,7 @@ impl Access {
     pub async fn catch_up_rebuild(&self, fence: &Fence) -> Result<bool, SqlError> {
         let image = self.node.metadata.image();
         let Some(statement) = fence.statement(&image.statements) else { return Ok(false) };
-        let mut graph = Graph::of_statement(&image, &fence.name, statement);
+        let mut graph = Graph::of_statement(&self.node, &image, &fence.name, statement);
         graph.is_view = statement.uses.is_view;
         if graph.halt.is_some() {
             return Ok(false);
@@ -82,7 +82,7 @@ impl Access {
 async fn run(node: &Arc<Node>, reports: &Reports, mut running: Running) {
     let entry = &*running.entry.clone();
     let has_changed = || {
-        let current = node.freshness.entry(&node.metadata.image(), &entry.topic);
+        let current = node.freshness.entry(node, &entry.topic);
         current.is_none_or(|current| current.graph != entry.graph)
     };
     let is_unread = async {

@@ -10,6 +10,9 @@ use vltava_metadata::statements::{Fence, Phase, Statement, Statements, base_name
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::ids::{Offset, TopicId, TopicName};
 
+use super::inputs::ChangedInput;
+use crate::Node;
+
 /// Everything in the metadata on which the freshness of a topic depends.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Graph {
@@ -48,6 +51,7 @@ pub(super) enum Cause {
     Restoring,
     /// With the name of the topic.
     DeletedInput(String),
+    ChangedInput(ChangedInput),
     /// With the reason, which may quote a record.
     Stopped(String),
 }
@@ -63,8 +67,8 @@ pub(super) enum Defect {
 
 impl Graph {
     /// The graph of the statements that write a topic, and of all before them.
-    pub(super) fn of_topic(image: &MetadataImage, topic: &TopicImage) -> Self {
-        let mut search = Search::new(image);
+    pub(super) fn of_topic(node: &Node, image: &MetadataImage, topic: &TopicImage) -> Self {
+        let mut search = Search::new(node, image);
         // A rebuild writes to its table only once it has taken the place of its statement.
         let writers = image.statements.iter();
         for writer in
@@ -85,8 +89,13 @@ impl Graph {
     }
 
     /// The graph of one statement, as if no other wrote its inputs.
-    pub(super) fn of_statement(image: &MetadataImage, name: &str, statement: &Statement) -> Self {
-        let mut search = Search::new(image);
+    pub(super) fn of_statement(
+        node: &Node,
+        image: &MetadataImage,
+        name: &str,
+        statement: &Statement,
+    ) -> Self {
+        let mut search = Search::new(node, image);
         search.add_statements(vec![(name, statement)]);
         search.finish()
     }
@@ -101,6 +110,8 @@ pub(super) struct Basis {
     statements: Weak<Statements>,
     /// These say which pipelines are paused.
     configs: Weak<BTreeMap<(ResourceKind, String), Overrides>>,
+    /// It says whether a topic without a policy of its own is compacted.
+    cluster_config: Weak<Overrides>,
     topics: Vec<(TopicId, Weak<TopicImage>)>,
 }
 
@@ -112,6 +123,7 @@ impl Basis {
             version: image.version,
             statements: Arc::downgrade(&image.statements),
             configs: Arc::downgrade(&image.resource_configs),
+            cluster_config: Arc::downgrade(&image.cluster_config),
             topics: topics.map(|topic| (topic.id, Arc::downgrade(topic))).collect(),
         }
     }
@@ -128,6 +140,7 @@ impl Basis {
             && self.version == image.version
             && self.statements.as_ptr() == Arc::as_ptr(&image.statements)
             && self.configs.as_ptr() == Arc::as_ptr(&image.resource_configs)
+            && self.cluster_config.as_ptr() == Arc::as_ptr(&image.cluster_config)
             && self.topics.iter().all(is_same)
         {
             self.applied = image.applied;
@@ -141,6 +154,7 @@ type Named<'i> = (&'i str, &'i Statement);
 
 /// A depth-first search. It does not recurse, because a chain can have thousands of statements.
 struct Search<'i> {
+    node: &'i Node,
     image: &'i MetadataImage,
     /// The statements by the topics that they name, and those that choose a topic for each record.
     writers: HashMap<&'i str, Vec<Named<'i>>>,
@@ -152,10 +166,10 @@ struct Search<'i> {
 }
 
 impl<'i> Search<'i> {
-    fn new(image: &'i MetadataImage) -> Self {
+    fn new(node: &'i Node, image: &'i MetadataImage) -> Self {
         let graph = Graph { can_wait: image.version >= ClusterVersion::V7, ..Graph::default() };
         let (writers, routers, indexes, topics) = Default::default();
-        Self { image, writers, routers, indexes, topics, graph }
+        Self { node, image, writers, routers, indexes, topics, graph }
     }
 
     fn writers_of(&self, topic: &str) -> Vec<Named<'i>> {
@@ -209,16 +223,16 @@ impl<'i> Search<'i> {
     fn add_inputs(&mut self, index: usize, statement: &Statement) {
         let (image, uses) = (self.image, &statement.uses);
         for input in uses.reads.keys() {
-            // A view that still has the records of an earlier topic with this name differs from its query.
-            let kept = uses.starts.get(input).filter(|it| uses.is_view && !it.follows_deletion);
-            if let Some(topic) =
-                image.topic(input).filter(|it| kept.is_none_or(|start| start.id == it.id))
-            {
+            if let Some(topic) = image.topic(input) {
                 self.add_topic(topic);
             } else {
                 let cause = Cause::DeletedInput(input.clone());
                 self.graph.halt.get_or_insert(Halt { statement: index, cause });
             }
+        }
+        if self.graph.halt.is_none() {
+            let cause = ChangedInput::find(self.node, image, uses).map(Cause::ChangedInput);
+            self.graph.halt = cause.map(|cause| Halt { statement: index, cause });
         }
     }
 

@@ -22,7 +22,8 @@ use super::round::{Failing, Lag};
 use crate::Access;
 use crate::visible::shows_records;
 
-const READ_ANYWAY: &str = "to read what is there, run SET vltava.max_staleness = 'any'";
+const READ_ANYWAY: &str =
+    "to read what is there, put `SET vltava.max_staleness = 'any';` before the query";
 const OWN_COMMIT: &str = "an open transaction or a missing leader holds back your last write";
 /// How long an error waits for the reason of a failing row.
 const REASON_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -45,18 +46,21 @@ impl Report<'_> {
         all.iter().find(|it| self.entry.graph.is_view && !skips_errors && !it.is_skipped)
     }
 
-    /// The warning for failing rows.
-    pub(super) fn skipped(&self, failing: &Failing) -> String {
+    /// The warning for failing rows, unless the reader reads the topic that has their reasons.
+    pub(super) fn skipped(&self, failing: &Failing) -> Option<String> {
         let errors = self.errors_topic(failing.statement);
+        if errors.as_deref() == Some(self.entry.topic.as_str()) {
+            return None;
+        }
         let errors = errors.map(|it| format!("; the topic {it} has the reasons"));
-        self.incomplete(failing) + &errors.unwrap_or_default()
+        Some(self.incomplete(failing) + &errors.unwrap_or_default())
     }
 
     /// The error for failing rows. It has the reason and the SQLSTATE of the last failure, if the reader may
     /// read the topic for errors.
     pub(super) async fn failed(&self, failing: &Failing) -> SqlError {
         let message = self.incomplete(failing);
-        let help = "to leave out such rows, run SET vltava.on_error = 'skip'";
+        let help = "to leave out such rows, put `SET vltava.on_error = 'skip';` before the query";
         let Some(errors) = self.errors_topic(failing.statement) else {
             return error(SqlState::DataException, message, help);
         };
@@ -100,10 +104,11 @@ impl Report<'_> {
 
     pub(super) fn halted(&self, halt: &Halt) -> Verdict {
         let name = self.name(halt.statement);
-        let help = match halt.cause {
+        let help = match &halt.cause {
             _ if self.visible(halt.statement).is_none() => "ask its owner".to_owned(),
             Cause::Paused => format!("run RESUME PIPELINE \"{name}\""),
             Cause::Restoring => "see `vltava restore status`".to_owned(),
+            Cause::ChangedInput(input) => input.remedy(),
             Cause::DeletedInput(_) | Cause::Stopped(_) => {
                 format!("see `vltava pipeline describe {name}`")
             }
@@ -168,6 +173,10 @@ impl Report<'_> {
                 format!("{subject} reads {topic}, which was deleted")
             }
             Cause::DeletedInput(_) => format!("an input of {subject} was deleted"),
+            Cause::ChangedInput(input) if visible.is_some() => {
+                format!("{subject} {}", input.cause())
+            }
+            Cause::ChangedInput(_) => format!("an input of {subject} has changed"),
             Cause::Stopped(reason) if visible.is_some_and(|it| self.sees_records_of(&it)) => {
                 format!("{subject} has stopped: {reason}")
             }

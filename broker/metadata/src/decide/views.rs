@@ -270,17 +270,25 @@ fn keeps_declaration(image: &MetadataImage, then: &TopicImage) -> bool {
 
 /// Rejects a change of a topic's declaration if a view reads the topic, unless the new declaration `extends`
 /// the old one. A materialized view keeps its copy of the old one, so it would no longer equal its query.
+/// Kafka's requests may have changed the old one, so the new one may also extend all those copies instead.
 pub fn check_declaration(
     image: &MetadataImage,
     topic: &str,
     extends: &dyn Fn(&str) -> bool,
 ) -> Result<(), ViewRejection> {
     let Some(old) = image.topic(topic) else { return Ok(()) };
+    let readers = image.statements.values().filter(|it| {
+        it.uses.is_view && it.phase != Phase::Dropping && it.uses.reads.contains_key(topic)
+    });
+    let is_allowed = || {
+        let mut readers = readers.clone().peekable();
+        old.config.get(TABLE).is_some_and(|text| extends(text))
+            || readers.peek().is_some()
+                && readers.all(|it| it.uses.tables.values().any(|copy| extends(copy)))
+    };
     let is_view = |it: &Dependent| !matches!(it, Dependent::Pipeline(_));
     match image.dependents(old.id).into_iter().find(is_view) {
-        Some(by) if !old.config.get(TABLE).is_some_and(|text| extends(text)) => {
-            Err(ViewRejection::Needed { relation: topic.to_owned(), by })
-        }
+        Some(by) if !is_allowed() => Err(ViewRejection::Needed { relation: topic.to_owned(), by }),
         _ => Ok(()),
     }
 }

@@ -9,11 +9,20 @@ use super::scope::Names;
 use super::tree::{Member, Op, Output, Reading, Slot, ValueOf};
 use super::types::field_of;
 use super::{Binder, Relation, Rows, hash};
+use crate::Plan;
 use crate::ast::{CreatePipeline, Expr, ExprKind, Name, TableName, Target};
 use crate::debezium::{Logical, Logicals};
 use crate::declaration::{ANY, Declaration};
 use crate::error::{Span, SqlError};
 use crate::pg_catalog::names::defined_name;
+
+impl Plan {
+    /// Whether it reads a topic by its plain name as a stream. If the topic were compacted, that name would
+    /// mean a table.
+    pub fn reads_as_plain_stream(&self, topic: &str) -> bool {
+        self.tree.uses.plain_streams.contains(topic)
+    }
+}
 
 impl Binder<'_> {
     pub(super) fn find_declaration(
@@ -65,6 +74,9 @@ impl Binder<'_> {
             table.defaults.clear();
         }
         let found = found.or_else(|| is_marked.then(|| Declaration::plain(name)));
+        if reading == Reading::Records && found.is_none() {
+            self.uses.plain_streams.insert(name.to_owned());
+        }
         self.uses.tables.extend(found.clone().map(|table| (name.to_owned(), table)));
         Ok(found)
     }

@@ -112,6 +112,8 @@ pub(crate) struct Uses {
     pub(crate) schemas: BTreeMap<String, u32>,
     /// See [`Plan::tables`](crate::Plan::tables).
     pub(crate) tables: BTreeMap<String, Declaration>,
+    /// See [`Plan::reads_as_plain_stream`](crate::Plan::reads_as_plain_stream).
+    pub(crate) plain_streams: BTreeSet<String>,
     /// See [`Plan::samples`](crate::Plan::samples).
     pub(crate) samples: BTreeMap<String, Sample>,
     /// See [`Plan::choices`](crate::Plan::choices).

@@ -28,6 +28,10 @@ pub(super) fn add(suite: &mut Suite) {
         Broker::start(options().set("sql.dialect", "3").set("streams.niceness", "0"))
     });
     suite.add_with(broker, view_that_cannot_be_fresh_fails_and_says_why);
+    suite.add_with(broker, view_fails_while_its_table_has_another_declaration);
+    suite.add_with(broker, view_fails_while_its_input_has_another_kind);
+    suite.add_with(broker, offsets_of_a_view_cannot_skip_records);
+    suite.add_with(broker, first_read_of_a_view_has_the_types_of_its_rows);
     suite.add_with(broker, failing_rows_fail_each_view_that_does_not_skip_them);
     suite.add_with(broker, output_of_a_pipeline_warns_of_all_before_it);
     suite.add_with(broker, table_that_has_lost_its_pipeline_or_its_rows_warns);
@@ -132,6 +136,107 @@ fn view_that_cannot_be_fresh_fails_and_says_why(broker: &Broker) -> Tested {
     Ok(())
 }
 
+/// Runs the command line, with arguments that are separated by commas. Returns its errors.
+fn cli(broker: &Broker, arguments: &str, input: &str) -> Tested<String> {
+    let mut command = vltava();
+    command.args(arguments.split(',')).env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+    Ok(process::run(&mut command, input.as_bytes(), TIMEOUT)?.stderr)
+}
+
+/// The rows of a view whose input was repaired. It counts as stopped until the node has seen that.
+fn rows_after_repair(owner: &mut Owner, view: &str) -> Tested<Vec<String>> {
+    eventually("the view runs", || Ok(owner.execute(&format!("FLUSH {view}")).is_ok()))?;
+    owner.rows(&format!("SELECT n FROM {view}"))
+}
+
+fn view_fails_while_its_table_has_another_declaration(broker: &Broker) -> Tested {
+    let mut owner = Owner::new(broker)?;
+    let table = "TABLE acc (id int PRIMARY KEY, v numeric(5, 1) NOT NULL)";
+    owner.execute(&format!(
+        "CREATE {table}; INSERT INTO acc VALUES (2, 10);
+         CREATE MATERIALIZED VIEW acc_sum AS SELECT sum(v) AS n FROM acc;
+         CREATE MATERIALIZED VIEW acc_top AS SELECT max(n) AS n FROM acc_sum"
+    ))?;
+    let select = "SELECT n FROM acc_top";
+    let cause =
+        "55000 acc_top is not up to date: the materialized view acc_sum reads acc, which has";
+    cli(broker, "topic,delete,acc", "")?;
+    cli(broker, "produce,acc,--key-separator,|", "1|{\"id\":1,\"v\":5}\n1|{\"id\":1,\"v\":7.26}")?;
+    assert_eq!(failure(&mut owner.client, select), format!("{cause} lost its declaration"));
+    assert_eq!(code(owner.client.batch_execute("CREATE TABLE acc (id int PRIMARY KEY)")), "2BP01");
+    owner.execute(&format!("CREATE {table}"))?;
+    assert_eq!(rows_after_repair(&mut owner, "acc_top")?, ["7.3"]);
+
+    cli(broker, "topic,alter,acc,--config,vltava.table=CREATE TABLE \"acc\" (\"v\" text)", "")?;
+    assert_eq!(failure(&mut owner.client, select), format!("{cause} got another declaration"));
+    owner.execute(&format!("CREATE OR REPLACE {table}"))?;
+    assert_eq!(rows_after_repair(&mut owner, "acc_top")?, ["7.3"]);
+    Ok(())
+}
+
+fn view_fails_while_its_input_has_another_kind(broker: &Broker) -> Tested {
+    let mut owner = Owner::new(broker)?;
+    let produce = || cli(broker, "produce,kinds,--key-separator,|", "1|{}\n1|{}");
+    let set_policy =
+        |to| cli(broker, &format!("topic,alter,kinds,--config,cleanup.policy={to}"), "");
+    let view = "MATERIALIZED VIEW by_name AS SELECT count(*) AS n FROM kinds";
+    let select = "SELECT n FROM by_name";
+    produce()?;
+    owner.execute(&format!(
+        "CREATE {view}; CREATE MATERIALIZED VIEW by_change AS SELECT count(*) AS n FROM CHANGES(kinds)"
+    ))?;
+    set_policy("compact")?;
+    assert!(failure(&mut owner.client, select).ends_with("was a stream, and is now a table"));
+    assert_eq!(owner.rows("SELECT n FROM by_change")?, ["2"]);
+    owner.execute(&format!("CREATE OR REPLACE {view}"))?;
+    assert_eq!(owner.rows(select)?, ["1"]);
+    set_policy("delete")?;
+    assert!(failure(&mut owner.client, select).ends_with("was a table, and is now a stream"));
+    set_policy("compact")?;
+    assert_eq!(rows_after_repair(&mut owner, "by_name")?, ["1"]);
+
+    cli(broker, "topic,delete,kinds", "")?;
+    produce()?;
+    let cause = "it reads kinds, which was deleted and created again";
+    assert!(failure(&mut owner.client, "SELECT n FROM by_change").ends_with(cause));
+    eventually("the view has stopped", || {
+        let pipelines = run(&mut owner.client, "SHOW PIPELINES")?;
+        Ok(pipelines.iter().any(|it| it.starts_with("by_change stopped") && it.contains(cause)))
+    })
+}
+
+fn offsets_of_a_view_cannot_skip_records(broker: &Broker) -> Tested {
+    let mut owner = Owner::new(broker)?;
+    owner.execute(
+        "CREATE TABLE held (id int PRIMARY KEY); INSERT INTO held VALUES (1);
+         CREATE MATERIALIZED VIEW held_copy AS SELECT id FROM held;
+         PAUSE PIPELINE held_copy; INSERT INTO held VALUES (2)",
+    )?;
+    let reset = "group,reset-offsets,held_copy,--topic,held,--to-latest,--execute";
+    for arguments in [reset, "group,delete,held_copy"] {
+        // Until the view has paused, its group is in use.
+        eventually(arguments, || {
+            Ok(cli(broker, arguments, "")?.contains("CREATE OR REPLACE MATERIALIZED VIEW"))
+        })?;
+    }
+    owner.execute("RESUME PIPELINE held_copy")?;
+    assert_eq!(owner.rows("SELECT count(*) FROM held_copy")?, ["2"]);
+    Ok(())
+}
+
+fn first_read_of_a_view_has_the_types_of_its_rows(broker: &Broker) -> Tested {
+    let (mut owner, mut kafka) = (Owner::new(broker)?, RawClient::connect(broker.bootstrap())?);
+    let topic = requests::create_topic(&mut kafka, "weather", 1, &[])?;
+    let record = RawBatch::of_value(r#"{"airport":"EWR"}"#, now_ms());
+    requests::produce(&mut kafka, &topic, record.encode())?;
+    owner.execute(&format!(
+        "CREATE MATERIALIZED VIEW airports AS SELECT airport, count(*) FROM \"{topic}\" GROUP BY 1
+         WITH NO DATA"
+    ))?;
+    assert_eq!(owner.rows("SELECT airport FROM airports")?, ["EWR"]);
+    Ok(())
+}
+
 fn failing_rows_fail_each_view_that_does_not_skip_them(broker: &Broker) -> Tested {
     let (mut owner, mut kafka) = (Owner::new(broker)?, RawClient::connect(broker.bootstrap())?);
     owner.execute(
@@ -157,6 +262,7 @@ fn failing_rows_fail_each_view_that_does_not_skip_them(broker: &Broker) -> Teste
 
     let cause = format!("{count}; the topic ratios.errors has the reasons");
     assert_eq!(owner.read("SELECT n FROM lax")?, (vec!["1".to_owned()], format!("lax {cause}")));
+    assert_eq!(owner.rows("SELECT count(*) > 0 FROM \"ratios.errors\"")?, ["t"]);
     let skipping = "SET LOCAL vltava.on_error = 'skip'; SELECT n FROM strict";
     assert_eq!(owner.read(skipping)?, (vec!["1".to_owned()], format!("strict {cause}")));
     owner.execute("INSERT INTO parts VALUES (1, 1)")?;
