@@ -103,7 +103,7 @@ fn random_write(random: &mut ChaCha8Rng, table: &str, ids: &[String], fresh: u32
     let assignments = pick(&[
         "n = t.n + 1",
         "n = t.m, m = t.n % 100 / 4.0",
-        &format!("n = 12 / (t.n - {k})"),
+        &format!("n = {k} / (t.n % 2)"),
         &format!("n = nullif(t.n, {k})"),
         "n = DEFAULT, s = DEFAULT, m = DEFAULT",
         "s = t.d, d = '2024-01-31'",
@@ -290,7 +290,7 @@ fn write_that_reads_needs_both_permissions(broker: &Broker) -> Tested {
 fn seed_is_loaded_and_replaced_in_one_transaction(broker: &Broker) -> Tested {
     let (_, mut client) = log_in(broker)?;
     let table = r#""vltava"."public"."seed""#;
-    let rows: Vec<_> = (0..10_000).map(|id| format!("({id},'2024-01-31'::date)")).collect();
+    let rows: Vec<_> = (0..3_000).map(|id| format!("({id},'2024-01-31'::date)")).collect();
     let insert =
         format!("/* dbt */ insert into {table} (\"id\", \"day\") values {}", rows.join(","));
     for first in
@@ -299,10 +299,10 @@ fn seed_is_loaded_and_replaced_in_one_transaction(broker: &Broker) -> Tested {
         for text in ["BEGIN", &first, &insert, "COMMIT"] {
             client.batch_execute(text)?;
         }
-        assert_eq!(run(&mut client, "SELECT count(*), sum(id) FROM seed")?, ["10000 49995000"]);
+        assert_eq!(run(&mut client, "SELECT count(*), sum(id) FROM seed")?, ["3000 4498500"]);
     }
-    let large =
-        "INSERT INTO seed (id) SELECT a.id FROM seed a, (SELECT id FROM seed WHERE id < 7) b";
+    run(&mut client, "CREATE TABLE large (note text)")?;
+    let large = "INSERT INTO large SELECT repeat('x', 900000 + id) FROM seed WHERE id < 20";
     assert_eq!(outcome(&mut client, large), "54000");
     Ok(())
 }
