@@ -36,7 +36,8 @@ pub(crate) const FUNCTIONS: [(&str, &str); 14] = [
 /// Whether a function in `FROM` is one of these that read relations, or a misspelling of one. The arguments
 /// of all others are values.
 pub(crate) fn takes_relations(name: &str) -> bool {
-    closest(name, FUNCTIONS.map(|(name, _)| name)).is_some()
+    // This function of the catalog would be taken for a misspelling of `SESSION`.
+    name != "version" && closest(name, FUNCTIONS.map(|(name, _)| name)).is_some()
 }
 
 /// Rejects a call in an expression if its function exists only in `FROM`.
