@@ -73,7 +73,7 @@ impl Cursor<'_> {
         check_count(parts.len(), span)?;
         match word {
             "ROLLUP (" => {
-                all.sets = (0..=parts.len()).rev().map(|it| parts[..it].concat()).collect()
+                all.sets = (0..=parts.len()).rev().map(|it| parts[..it].concat()).collect();
             }
             "CUBE (" => {
                 all.sets = vec![Vec::new()];
