@@ -28,7 +28,7 @@ use crate::value::{Arena, Decimal, Failure, Fields, OwnedValue, Value, with_aren
 
 use aggregate::AGGREGATES;
 pub(crate) use aggregate::{Accumulator, Aggregate, SORT_KEYS_MAX, Totals};
-pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted, symbol};
+pub(crate) use canonical::{canonical, canonical_with, children, column_name, has, quoted, symbol};
 pub(crate) use cast::{Cast, Type as CastType, to_bool};
 pub(crate) use compile::{Binding, Scope, compile, constant, misplaced_now, no_parameter};
 pub(crate) use compose::{Comparison, LowerBound, OneOf};

@@ -249,6 +249,11 @@ pub(crate) fn children(expr: &Expr) -> Vec<&Expr> {
     }
 }
 
+/// Whether an expression or one of its parts is of a wanted kind.
+pub(crate) fn has(expr: &Expr, is_wanted: fn(&ExprKind) -> bool) -> bool {
+    is_wanted(&expr.kind) || children(expr).into_iter().any(|it| has(it, is_wanted))
+}
+
 /// The name of a column without `AS`, as PostgreSQL chooses it.
 pub(crate) fn column_name(expr: &Expr) -> Option<&str> {
     match &expr.kind {

@@ -16,7 +16,7 @@ use super::unnesting::{RowResult, Unnesting};
 use super::{Binder, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Call, Expr, ExprKind, Name, RelationKind};
 use crate::error::{SqlError, SqlState};
-use crate::expr::{Aggregate, Program, children};
+use crate::expr::{Aggregate, Program, children, has};
 use crate::from_functions::takes_relations;
 use crate::value::{Arena, Failure, RowWriter, Value};
 use table::Elements;
@@ -65,10 +65,6 @@ fn returns_rows(kind: &ExprKind) -> bool {
 /// Whether an expression calls a function that returns rows.
 pub(super) fn has_row_call(expr: &Expr) -> bool {
     has(expr, returns_rows)
-}
-
-fn has(expr: &Expr, is_wanted: fn(&ExprKind) -> bool) -> bool {
-    is_wanted(&expr.kind) || children(expr).into_iter().any(|it| has(it, is_wanted))
 }
 
 impl Names<'_, '_> {

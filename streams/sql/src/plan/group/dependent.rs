@@ -12,12 +12,15 @@ impl Names<'_, '_> {
     /// Lets a column keep its value in the groups, if their keys determine it. Returns whether they do.
     pub(in crate::plan) fn keep_in_groups(&mut self, slot: Slot) -> bool {
         let (Some(group), binder) = (&mut self.group, &mut *self.binder) else { return false };
+        if !binder.rules.allows_third_constructs {
+            return false;
+        }
         let is_key = |slot: &Slot| group.keys.iter().any(|(_, key)| key == slot);
         if is_key(&slot) || group.after.iter().any(|op| op.result() == Some(slot)) {
             return true;
         }
         // The records of a stream can look up different versions of a row.
-        if !binder.rules.allows_third_constructs || !group.is_over_table && !binder.ends {
+        if !group.is_over_table && !binder.ends {
             return false;
         }
         let is_in_all_sets = |slot: &Slot| {

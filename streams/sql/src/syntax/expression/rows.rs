@@ -9,7 +9,7 @@ use super::super::tokens::TEXT_BYTES_MAX;
 use super::{Converted, Converter, negate, parts};
 use crate::ast::{BinaryOperator, Expr, ExprKind};
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::canonical;
+use crate::expr::{canonical, has};
 
 /// The most bytes of expressions that these comparisons may repeat in one text.
 const REPEATED_MAX: usize = TEXT_BYTES_MAX;
@@ -55,6 +55,12 @@ impl Converter<'_> {
     }
 
     fn count_repetitions(&self, values: &[Expr], times: usize, span: Span) -> Result<(), SqlError> {
+        // The text of a subquery does not show what the comparisons within it have repeated.
+        if times > 1 && values.iter().any(|it| has(it, |it| matches!(it, ExprKind::Subquery(_)))) {
+            let message = "a row with a subquery cannot be compared with a list";
+            return Err(SqlError::new(span, message, "write IN (VALUES …) instead")
+                .with_state(SqlState::FeatureNotSupported));
+        }
         let bytes: usize = values.iter().map(|value| canonical(value).len()).sum();
         self.dialect.copied.update(|copied| copied + bytes * times);
         if self.dialect.copied.get() <= REPEATED_MAX {
@@ -77,12 +83,14 @@ fn is_one_of(values: &[Expr], rows: &[Vec<Expr>], span: Span) -> Expr {
         return equals(only);
     }
     // These conditions change no result, but an index can look them up. In a list with other kinds of values,
-    // a text in quotes could get another type.
+    // a text in quotes could get another type. A nested comparison would double at each level.
+    let may_nest = |kind: &ExprKind| matches!(kind, ExprKind::And(_) | ExprKind::Subquery(_));
     let columns = values.iter().enumerate().filter_map(|(at, value)| {
         let list: Vec<_> = rows.iter().map(|row| row[at].clone()).collect();
-        let is_uniform =
-            list.iter().all(|it| discriminant(&it.kind) == discriminant(&list[0].kind));
-        is_uniform.then(|| ExprKind::In { value: value.clone().into(), list })
+        let is_plain = list
+            .iter()
+            .all(|it| discriminant(&it.kind) == discriminant(&list[0].kind) && !has(it, may_nest));
+        is_plain.then(|| ExprKind::In { value: value.clone().into(), list })
     });
     let any = ExprKind::Or(rows.iter().map(equals).collect());
     expr(ExprKind::And(columns.chain([any]).map(expr).collect()))
