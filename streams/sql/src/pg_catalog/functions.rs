@@ -8,6 +8,7 @@ use super::rows::role_names;
 use super::{DATABASE, RELATIONS, Relation, SCHEMA, SCHEMAS, Snapshot, Table, UTF8, types};
 use crate::ast::{Call, TypeName};
 use crate::column::ColumnType::{self, Array, BigInt, Boolean, Integer, Text};
+use crate::expr::to_bool;
 use crate::value::{Arena, Failure, Value};
 
 /// Clients choose their statements by this version of PostgreSQL.
@@ -33,7 +34,10 @@ const FUNCTIONS: &[Function] = &[
     ("version", [0, 0], Text, Reads::Nothing, |_| Ok(Value::Text(VERSION))),
     ("current_database", [0, 0], Text, Reads::Nothing, |_| Ok(Value::Text(DATABASE))),
     ("current_schema", [0, 0], Text, Reads::Nothing, |_| Ok(Value::Text(SCHEMA))),
-    ("current_schemas", [1, 1], Array(&Text), Reads::Nothing, current_schemas),
+    ("current_schemas", [1, 1], Array(&Text), Reads::Nothing, |args| {
+        let has_implicit = to_bool(args.values[0]) == Some(true);
+        Ok(Value::Json(if has_implicit { r#"["pg_catalog","public"]"# } else { r#"["public"]"# }))
+    }),
     ("current_setting", [1, 2], Text, Reads::Tables, current_setting),
     ("getdatabaseencoding", [0, 0], Text, Reads::Nothing, |_| Ok(Value::Text("UTF8"))),
     ("pg_encoding_to_char", [1, 1], Text, Reads::Nothing, |args| {
@@ -83,7 +87,7 @@ const FUNCTIONS: &[Function] = &[
         Ok(table.map_or(Value::Null, |it| Value::Bool(it.is_readable)))
     }),
     ("has_schema_privilege", [2, 3], Boolean, Reads::Tables, |args| {
-        args.privileged_object("usage").map(|_| Value::Bool(true))
+        args.schema(args.privileged_object("usage")?).map(|_| Value::Bool(true))
     }),
     ("has_database_privilege", [2, 3], Boolean, Reads::Tables, |args| {
         args.privileged_object("connect").map(|_| Value::Bool(true))
@@ -280,11 +284,6 @@ fn relation_name(snapshot: &Snapshot, oid: u32) -> Option<String> {
     };
     let schema = if Relation::named(&name).is_some() { "public." } else { "" };
     Some(format!("{schema}{}", quote(&name)))
-}
-
-fn current_schemas<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let has_implicit = crate::expr::to_bool(args.values[0]) == Some(true);
-    Ok(Value::Json(if has_implicit { r#"["pg_catalog","public"]"# } else { r#"["public"]"# }))
 }
 
 fn current_setting<'a>(args: Args<'_, 'a>) -> Outcome<'a> {

@@ -44,6 +44,8 @@ pub(crate) struct Table {
     declaration_text: String,
     /// Most queries need only a few of thousands of declarations, so each is parsed when it is needed.
     declaration: OnceLock<Option<Declaration>>,
+    /// A function can ask for it in each row, and that of a materialized view must be parsed.
+    query_text: OnceLock<Option<String>>,
 }
 
 impl Snapshot {
@@ -165,6 +167,10 @@ impl Table {
 
     /// The query of a view, if the user may see it.
     pub(super) fn query_text(&self) -> Option<String> {
+        self.query_text.get_or_init(|| self.find_query_text()).clone()
+    }
+
+    fn find_query_text(&self) -> Option<String> {
         let text = &self.definition.as_ref()?.text;
         if self.kind == ObjectKind::View {
             return Some(format!("{text};"));
@@ -208,6 +214,7 @@ pub(crate) fn tables(catalog: &dyn Catalog) -> Vec<Table> {
             definition: None,
             declaration_text,
             declaration: OnceLock::new(),
+            query_text: OnceLock::new(),
         }
     });
     tables.collect()

@@ -211,6 +211,14 @@ impl Names<'_, '_> {
                 call.args[0] = array(&call.args[0]);
                 ExprKind::Binary(node(ExprKind::Call(call)), Subtract, one())
             }
+            ExprKind::Cast { value, to, .. }
+                if ColumnType::named(to) == Some(ColumnType::Text)
+                    && to.args.is_empty()
+                    && self.special_type(value)? == SpecialType::Vector =>
+            {
+                let space = Expr { kind: ExprKind::Text(" ".to_owned()), span };
+                return Some(Expr::call("array_to_string", span, vec![array(value), space]));
+            }
             ExprKind::Binary(function, operator @ (Equal | NotEqual), zero)
                 if matches!(&zero.kind, ExprKind::Number(digits) if digits == "0")
                     && self.special_type(function)? == SpecialType::Function =>

@@ -372,9 +372,10 @@ fn label(expr: &Expr) -> &str {
             "?column?"
         }
         (Some(name), _) => name,
-        (None, ExprKind::Cast { to, .. }) => {
-            ColumnType::named(to).map_or(&to.name.text, |ty| ty.internal_name())
-        }
+        (None, ExprKind::Cast { to, .. }) => match ColumnType::named(to) {
+            Some(ty) => ty.internal_name(),
+            None => &to.name.text,
+        },
         (None, ExprKind::Case { otherwise, .. }) => {
             otherwise.as_deref().and_then(column_name).unwrap_or("case")
         }
