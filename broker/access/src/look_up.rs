@@ -187,8 +187,10 @@ impl KeyLookup<'_> {
         let Self { access, keys, .. } = *self;
         let mut by_leader: BTreeMap<NodeId, Vec<PartitionIndex>> = BTreeMap::new();
         for index in (0..topic.partitions.len() as i32).map(PartitionIndex) {
-            let leader =
-                access.leadership(topic, index).leader.ok_or(ErrorCode::LeaderNotAvailable)?;
+            // The local replica may still follow a deposed leader. An `UPDATE` must not read from an older
+            // one than that which has given it the offsets for its search for conflicts.
+            let leader = access.node.router.leader(topic.id, index);
+            let leader = leader.ok_or(ErrorCode::LeaderNotAvailable)?;
             by_leader.entry(leader).or_default().push(index);
         }
         let local = by_leader.remove(&access.node.node_id).unwrap_or_default();

@@ -102,6 +102,12 @@ impl<'a> Execution<'a> {
         let mut encoded = Ok(());
         for encoder in own.into_iter().chain(&target.value_encoder) {
             encoded = encoder.json(row, &mut value);
+            // As for an `INSERT`, JSON Schema may allow a missing field, but no null.
+            if encoded.is_err() && encoder.registered().schema.schema_type() == SchemaType::Json {
+                let present: Vec<_> = fields.iter().copied().filter(|it| !it.1.is_null()).collect();
+                let shorter = merged(json, &present, &is_assigned, arena).map_err(&failed)?;
+                encoded = encoder.json(shorter, &mut value).or(encoded);
+            }
             if encoded.is_ok() {
                 break;
             }
