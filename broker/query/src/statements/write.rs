@@ -199,7 +199,7 @@ impl Runner<'_> {
         })?;
         let count = image.partitions.len() as i32;
         let may_be_elsewhere = count > 1 && !write.has_new_keys() || write.has_key_schema();
-        if write.is_table() && may_be_elsewhere && !records.is_empty() {
+        if write.is_table() && may_be_elsewhere {
             locate(self.session, &write, count, &mut records)?;
         }
         let written =
