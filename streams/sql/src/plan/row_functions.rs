@@ -58,7 +58,7 @@ fn is_subquery(kind: &ExprKind) -> bool {
     matches!(kind, ExprKind::Subquery(_))
 }
 
-fn returns_rows(kind: &ExprKind) -> bool {
+pub(super) fn returns_rows(kind: &ExprKind) -> bool {
     matches!(kind, ExprKind::Call(call) if table::find(&call.name.text).is_some())
 }
 

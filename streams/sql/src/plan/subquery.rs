@@ -13,6 +13,7 @@ use vltava_schemas::Type;
 use vltava_streams::weighted::planted;
 
 use super::correlation::{Link, Outer, Parameters, with_values};
+use super::row_functions::returns_rows;
 use super::scope::Names;
 use super::select::Selected;
 use super::tree::weighted::{TableJoinKind, Weighted};
@@ -75,7 +76,7 @@ impl<'a> Subqueries<'a> {
         self.allow_at(0, exprs);
     }
 
-    /// The arguments of a function in `FROM` take as much stack as a further level.
+    /// The arguments of a function that returns rows take as much stack as a further level.
     pub(super) fn allow_arguments(&mut self, args: &'a [Argument]) {
         self.allow_at(DEPTH_PER_LEVEL, args.iter().map(|arg| &arg.value));
     }
@@ -87,7 +88,8 @@ impl<'a> Subqueries<'a> {
                 ExprKind::Call(call) if call.worker().is_some() => continue,
                 _ => {}
             }
-            self.allow_at(depth + 1, children(expr));
+            let step = if returns_rows(&expr.kind) { DEPTH_PER_LEVEL } else { 1 };
+            self.allow_at(depth + step, children(expr));
         }
     }
 
