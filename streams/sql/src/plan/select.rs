@@ -154,7 +154,10 @@ impl<'a> Binder<'a> {
         // Those of `FROM` are about the inputs of its functions and joins.
         self.type_tests.clear();
         self.calls.allow(true);
-        let from = self.joined(from, select.filter.as_ref())?;
+        let mut from = self.joined(from, select.filter.as_ref())?;
+        if select.grouping_sets.len() > 1 {
+            self.separate_columns(&mut from);
+        }
         if from.window.is_some() {
             from.check_stream(select.filter.as_ref().map_or(select.span, |it| it.span))?;
         }

@@ -3,9 +3,11 @@
 use super::{expressions, search_work, selected_as};
 use crate::ast::{OrderBy, Select};
 use crate::error::SqlError;
+use crate::expr::Program;
+use crate::plan::from::Joined;
 use crate::plan::group::{Group, has_aggregate};
 use crate::plan::scope::Names;
-use crate::plan::tree::Window;
+use crate::plan::tree::{Op, Slots, Window};
 use crate::plan::workers::Before;
 use crate::plan::{Binder, Rows};
 
@@ -40,6 +42,22 @@ impl Names<'_, '_> {
 }
 
 impl Binder<'_> {
+    /// Gives each column its own slot. After `SELECT a, a AS b`, a grouping set can have only one of the two.
+    pub(super) fn separate_columns(&mut self, from: &mut Joined) {
+        for relation in from.relations.iter_mut().filter(|it| !it.is_merged()) {
+            let mut taken = Slots::from([relation.key, relation.time]);
+            for (_, slot) in relation.items.iter_mut().filter(|(name, _)| name.is_some()) {
+                let column = &self.columns[*slot];
+                let is_field = column.member_of.is_some() && column.declared_in.is_none();
+                if !taken.insert(*slot) || is_field {
+                    let copy = self.column_like(*slot);
+                    from.rows.node.ops.push(Op::Let(copy, Program::slot(*slot)));
+                    *slot = copy;
+                }
+            }
+        }
+    }
+
     /// The groups of a `SELECT` whose expressions are compiled.
     pub(super) fn groups_of(
         &mut self,
