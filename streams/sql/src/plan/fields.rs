@@ -6,6 +6,7 @@ use super::Binder;
 use super::scope::Names;
 use super::tree::{FieldUse, Member, Slot, ValueOf};
 use crate::ast::{BinaryOperator, Expr, ExprKind, Name};
+use crate::pg_catalog::is_catalog_topic;
 use crate::value::time::Written;
 
 /// Of a longer path, only this many names are checked.
@@ -31,7 +32,8 @@ impl Binder<'_> {
         while let Some(slot) = left.pop() {
             let parts = &self.columns[slot].parts;
             if parts.is_empty() {
-                let (topic, name) = self.field_in(slot)?;
+                // The catalog's rows omit their NULLs, which is no mistake of the statement.
+                let (topic, name) = self.field_in(slot).filter(|it| !is_catalog_topic(it.0))?;
                 topics.insert(topic.to_owned());
                 names.insert(name);
             }

@@ -48,13 +48,16 @@ fn reduce(last: Option<&TokenWithSpan>, rest: &[TokenWithSpan]) -> (Option<Token
         _ if sees(0, "operator (") => {
             // Arithmetic is not accepted, because `OPERATOR` changes its precedence.
             let at = after_schema(2);
-            let operator = match rest.get(at).filter(|_| sees(at + 1, ")")).map(|it| &it.token) {
-                Some(Token::DoubleTilde) => Some(Token::make_keyword("LIKE")),
-                Some(Token::DoubleTildeAsterisk) => Some(Token::make_keyword("ILIKE")),
-                other => other.filter(|it| is_one_of(it, "= <> < <= > >= ~ !~ ~* !~* ||")).cloned(),
-            };
-            if let Some(operator) = operator {
-                return (Some(TokenWithSpan::new(operator, rest[at].span)), at + 2);
+            for (symbols, word) in [("~ ~ )", "LIKE"), ("~ ~* )", "ILIKE")] {
+                if sees(at, symbols) {
+                    return (
+                        Some(TokenWithSpan::new(Token::make_keyword(word), rest[at].span)),
+                        at + 3,
+                    );
+                }
+            }
+            if sees(at + 1, ")") && is_one_of(&rest[at].token, "= <> < <= > >= ~ !~ ~* !~* ||") {
+                return (Some(rest[at].clone()), at + 2);
             }
         }
         first if is(first, "collate") => {

@@ -8,7 +8,7 @@ use super::sessions::{code, connect, options, run};
 use super::{Login, PSQL, psql};
 use crate::suite::BINARY;
 use crate::suite::databases::server::{self, Kind, Server};
-use crate::suite::security::permissions::{ALL, DESCRIBE, READ, Rules, TOPIC};
+use crate::suite::security::permissions::{ALL, DESCRIBE, GROUP, READ, Rules, TOPIC};
 use crate::suite::security::{PASSWORD, new_user};
 
 const SCHEMA: &str = include_str!("../../../clients/postgres/schema.sql");
@@ -27,7 +27,7 @@ pub(super) fn add(suite: &mut Suite) {
         ("sqlalchemy", Need::Python, |login| run_python(login, "python", "sqlalchemy")),
         ("django", Need::Python, |login| run_python(login, "catalog", "django")),
         ("pgcli", Need::Python, |login| run_python(login, "catalog", "pgcli")),
-        ("asyncpg", Need::Python, |login| run_python(login, "catalog", "asyncpg")),
+        ("asyncpg", Need::Python, |login| run_python(login, "python", "asyncpg")),
     ];
     for (name, need, tool) in tools {
         suite
@@ -56,7 +56,7 @@ fn schema_equals_postgresql(tool: Tool) -> Tested {
 
     let broker = Broker::start(BrokerOptions::new(BINARY).secured().postgres())?;
     let user = new_user(&broker)?;
-    Rules::of(&broker, &user)?.allow(TOPIC, ALL)?;
+    allow_all(&broker, &user)?;
     let login = Login::at(&broker, &user, PASSWORD)?;
     login.execute(SCHEMA)?;
     let found = tool(&login)?;
@@ -67,9 +67,17 @@ fn schema_equals_postgresql(tool: Tool) -> Tested {
     Ok(())
 }
 
+/// A materialized view needs a permission on its group too.
+fn allow_all(broker: &Broker, user: &str) -> Tested {
+    let mut rules = Rules::of(broker, user)?;
+    rules.allow(TOPIC, ALL)?;
+    rules.allow(GROUP, ALL)
+}
+
 fn output(login: &Login, command: &mut Command, input: &str) -> Tested<String> {
     let output = login.run(command, input)?;
     report::attach("error messages", &output.stderr);
+    assert!(!output.stderr.contains("__pg_catalog"), "a warning names an internal topic");
     Ok(output.stdout)
 }
 
@@ -93,7 +101,7 @@ fn run_psql(login: &Login) -> Tested<String> {
 fn hidden_topics_stay_hidden() -> Tested {
     let broker = Broker::start(options())?;
     let (owner, user) = (new_user(&broker)?, new_user(&broker)?);
-    Rules::of(&broker, &owner)?.allow(TOPIC, ALL)?;
+    allow_all(&broker, &owner)?;
     let (mut writer, mut reader) = (connect(&broker, &owner)?, connect(&broker, &user)?);
     run(
         &mut writer,
