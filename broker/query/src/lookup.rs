@@ -115,8 +115,17 @@ impl Reusable {
     }
 }
 
-/// Looks up the keys of each table that the plan need not scan. Warns if it must scan one after all.
+/// Like [`find_tables`], and warns of the records that open transactions hold back.
 pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, Stop> {
+    let tables = find_tables(session, plan)?;
+    for line in tables.iter().filter_map(|(topic, found)| warning(topic, found)) {
+        session.send_owned(line)?;
+    }
+    Ok(tables)
+}
+
+/// Looks up the keys of each table that the plan need not scan. Warns if it must scan one after all.
+pub(super) fn find_tables(session: &mut Session, plan: &Plan) -> Result<FoundTables, Stop> {
     let mut tables = FoundTables::new();
     let mut room = session.query_bytes() / FOUND_PER_QUERY;
     for Input { topic, span, .. } in plan.reads.iter().filter(|input| input.is_table) {
@@ -140,7 +149,6 @@ pub(super) fn search(session: &mut Session, plan: &Plan) -> Result<FoundTables, 
         let reason = match found {
             Ok(found) if bytes_of(&found) <= room => {
                 room -= bytes_of(&found);
-                warning(topic, &found).iter().try_for_each(|line| session.send(line))?;
                 tables.insert(topic.clone(), found);
                 continue;
             }

@@ -17,7 +17,7 @@ use vltava_streams::Encoder;
 use super::Runner;
 use crate::cursor::Cursor;
 use crate::existing::{has_row, read_records};
-use crate::lookup::search;
+use crate::lookup::find_tables;
 use crate::query::{Delivery, Finished, KeptRows, Query};
 use crate::session::Stop;
 use crate::writes::Reads;
@@ -127,7 +127,8 @@ impl Runner<'_> {
         let skips_errors = self.tolerance.skips_errors;
         let mut looked_up = BTreeMap::new();
         let finished = Query::complete(self.session, plan.clone(), |session, plan| {
-            let found = search(session, plan)?;
+            // The transactions that are still open began after the statement, so they need no warning.
+            let found = find_tables(session, plan)?;
             let records = found.get(table).into_iter().flat_map(|it| &it.records);
             looked_up
                 .extend(records.map(|it| ((it.partition, it.offset), Record::of(&it.record()))));
