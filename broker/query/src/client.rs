@@ -142,15 +142,15 @@ impl Client {
         let buffered = writes.memory;
         let options = Options { uncommitted: writes.topics(), ..options };
         let staged = self.call(move |session| {
-            write::stage_prepared(session, &prepared, &arguments, &options, buffered)
+            write::stage(session, &prepared, &arguments, &options, buffered)
         });
         writes.add(staged.await?)
     }
 
     /// Checks a `COPY FROM` before its data is sent, and returns the number of its columns.
     pub async fn check_copy(&self, insert: &Insert) -> Result<usize, SqlError> {
-        let statement = Statement::Insert(insert.clone());
-        self.call(move |session| copy::check(session, &statement)).await
+        let prepared = Prepared::new(Statement::Insert(insert.clone()), &[]);
+        self.call(move |session| copy::check(session, &prepared)).await
     }
 
     /// Like [`Self::stage`], for a `COPY FROM`. `memory` is that of `data`, and is held for as long as that.
@@ -165,9 +165,10 @@ impl Client {
         let buffered = writes.memory;
         let staged = self.call(move |session| {
             let _memory = memory;
-            write::stage(session, &Statement::Insert(insert), &[], buffered)
+            let prepared = Prepared::new(Statement::Insert(insert), &[]);
+            write::stage(session, &prepared, &[], &Options::default(), buffered)
         });
-        Ok(writes.push(staged.await?))
+        Ok(writes.add(staged.await?)?.0)
     }
 
     /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.

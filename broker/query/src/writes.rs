@@ -123,7 +123,7 @@ impl Writes {
     }
 
     /// Returns the number of the statement's rows.
-    pub(super) fn push(&mut self, staged: Staged) -> u64 {
+    fn push(&mut self, staged: Staged) -> u64 {
         let rows = staged.reads.as_ref().map_or(staged.records.len() as u64, |it| it.rows);
         if rows > 0 {
             self.topics.entry(staged.topic).or_insert(self.statements.len());

@@ -4,13 +4,14 @@ use vltava_sql::SqlState;
 use vltava_sql::ast::{SessionStatement, Statement};
 use vltava_sql::response::Request;
 
+use super::prepared::{Options, Prepared};
 use super::{Runner, write};
 use crate::session::{Session, Stop};
 
 /// Makes all checks of a statement that has no data yet, and returns the number of its columns.
-pub(crate) fn check(session: &mut Session, statement: &Statement) -> Result<usize, Stop> {
-    write::stage(session, statement, &[], 0)?;
-    Ok(Runner::new(session, &Request::default()).bind_write(statement)?.column_count())
+pub(crate) fn check(session: &mut Session, prepared: &Prepared) -> Result<usize, Stop> {
+    write::stage(session, prepared, &[], &Options::default(), 0)?;
+    Ok(Runner::new(session, &Request::default()).bind_write(&prepared.statement)?.column_count())
 }
 
 /// Fails if a statement of a request without a connection is a `COPY`.

@@ -37,21 +37,9 @@ const WAITING_BYTES_MAX: usize = 256 << 10;
 /// An estimate of the memory for a key that a statement has read, without its bytes.
 const READ_KEY_BYTES: usize = 96;
 
-/// Computes the records of a statement. `buffered` is the memory of the transaction's earlier ones.
+/// Computes the records for each table of a statement. `buffered` is the memory of the transaction's earlier
+/// statements.
 pub(crate) fn stage(
-    session: &mut Session,
-    statement: &Statement,
-    arguments: &[Argument],
-    buffered: usize,
-) -> Result<Staged, Stop> {
-    if !is_protected(session.access()) {
-        return Err(unprotected());
-    }
-    Runner::new(session, &Request::default()).stage(statement, arguments, buffered)
-}
-
-/// Like [`stage`], for a statement that may read, and may have several tables.
-pub(crate) fn stage_prepared(
     session: &mut Session,
     prepared: &Prepared,
     arguments: &[Argument],
