@@ -141,10 +141,11 @@ impl Client {
         let prepared = Arc::clone(prepared);
         let buffered = writes.memory;
         let options = Options { uncommitted: writes.topics(), ..options };
-        let staged = self.call(move |session| {
+        let staged = self.call_with_warnings(move |session| {
             write::stage(session, &prepared, &arguments, &options, buffered)
         });
-        writes.add(staged.await?)
+        let (parts, warnings) = staged.await?;
+        writes.add(parts, warnings)
     }
 
     /// Checks a `COPY FROM` before its data is sent, and returns the number of its columns.
@@ -159,16 +160,17 @@ impl Client {
         insert: &Insert,
         (data, memory): (Vec<u8>, Vec<Reservation>),
         writes: &mut Writes,
-    ) -> Result<u64, SqlError> {
+    ) -> Result<(u64, Vec<String>), SqlError> {
         let mut insert = insert.clone();
         insert.copy.as_mut().expect("the statement is a COPY").data = Some(data);
         let buffered = writes.memory;
-        let staged = self.call(move |session| {
+        let staged = self.call_with_warnings(move |session| {
             let _memory = memory;
             let prepared = Prepared::new(Statement::Insert(insert), &[]);
             write::stage(session, &prepared, &[], &Options::default(), buffered)
         });
-        Ok(writes.add(staged.await?)?.0)
+        let (parts, warnings) = staged.await?;
+        writes.add(parts, warnings)
     }
 
     /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.
@@ -185,19 +187,34 @@ impl Client {
         &self,
         work: impl FnOnce(&mut Session) -> Result<T, Stop> + Send + 'static,
     ) -> Result<T, SqlError> {
+        self.call_with_warnings(work).await.map(|(done, _)| done)
+    }
+
+    /// Like [`Self::call`], but also returns the warnings among those lines.
+    async fn call_with_warnings<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Session) -> Result<T, Stop> + Send + 'static,
+    ) -> Result<(T, Vec<String>), SqlError> {
         let thread = self.reserve_thread().await?;
         let (mut session, mut chunks) = self.session();
         let done = unmetered(|| {
             spawn_blocking(move || {
-                let done = work(&mut session);
+                let done = work(&mut session).and_then(|done| session.flush().map(|()| done));
                 vltava_sql::free_thread_buffers();
                 drop((session, thread));
                 done
             })
         });
-        while chunks.recv().await.is_some() {}
+        let mut warnings = Vec::new();
+        while let Some(chunk) = chunks.recv().await {
+            for line in chunk {
+                if let Line::Warning(warning) = line {
+                    warnings.push(warning);
+                }
+            }
+        }
         match done.await {
-            Ok(Ok(done)) => Ok(done),
+            Ok(Ok(done)) => Ok((done, warnings)),
             Ok(Err(Stop::Failed(error))) => Err(error),
             Ok(Err(Stop::Disconnected | Stop::Repeat(_))) | Err(_) => Err(interrupted()),
         }

@@ -103,9 +103,13 @@ impl Writes {
         self.statements.shrink_to(2 * len);
     }
 
-    /// Adds all parts of a statement, or none. Returns the number of its rows, and its warnings.
-    pub(super) fn add(&mut self, mut parts: Vec<Staged>) -> Result<(u64, Vec<String>), SqlError> {
-        let mut warnings = Vec::new();
+    /// Adds all parts of a statement, or none. Returns the number of its rows, and `warnings` followed by
+    /// those of the parts.
+    pub(super) fn add(
+        &mut self,
+        mut parts: Vec<Staged>,
+        mut warnings: Vec<String>,
+    ) -> Result<(u64, Vec<String>), SqlError> {
         for Staged { topic, reads, .. } in &mut parts {
             let Some(reads) = reads else { continue };
             warnings.append(&mut reads.warnings);

@@ -70,7 +70,11 @@ impl Session {
         let Received { data, memory } = self.receive_data().await?;
         let work =
             Box::pin(self.client.stage_copy(insert, (data, memory), &mut self.transaction.writes));
-        Ok(wait(&mut self.connection, self.deadline, work).await??)
+        let (rows, warnings) = wait(&mut self.connection, self.deadline, work).await??;
+        for warning in warnings {
+            self.warn(&warning);
+        }
+        Ok(rows)
     }
 
     /// After an error, the connection ignores the rest of the data.

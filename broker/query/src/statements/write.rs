@@ -81,7 +81,7 @@ impl Runner<'_> {
             let parts = self.stage_all(statement, &[], 0)?;
             let reads = parts.iter().any(|it| it.reads.is_some());
             let mut writes = Writes::default();
-            let (rows, warnings) = writes.add(parts)?;
+            let (rows, warnings) = writes.add(parts, Vec::new())?;
             if let Err(error) = self.session.complete(writes.commit(self.session.access()))? {
                 self.session.sleep(retries.pause_after(error)?)?;
                 continue;
