@@ -22,13 +22,11 @@ use crate::error::{SqlError, SqlState};
 use crate::pg_catalog::{Listing, Needs, PerTable, Relation, Rows, Snapshot, Table};
 use crate::rules::Rules;
 use crate::syntax::parse;
-use crate::value::{Value, with_arena};
+use crate::value::{Arena, Value, with_arena};
 
 /// The most columns that a query lists. A column counts once more for each such part of its name.
 const COLUMNS_MAX: usize = 100_000;
 const NAME_BYTES: usize = 64;
-/// The tables whose conditions are tested in one arena, which has a limit on its work.
-const TABLES_PER_ARENA: usize = 32;
 const HELP: &str = "choose tables by table_name, or by relname in a join with pg_class";
 
 /// A scan of a relation whose rows each describe one table.
@@ -50,7 +48,10 @@ pub(crate) fn find(
     let Some(snapshot) = &tree.uses.catalog else { return Ok(Listing::default()) };
     let mut listing = Listing { snapshot: Arc::clone(snapshot), ..Listing::default() };
     let nodes = tree.root.all();
-    let scans: Vec<_> = nodes.iter().filter_map(|node| Scan::new(node, tree, snapshot)).collect();
+    // All scans share one arena, and so its limit on the work.
+    let scans: Vec<_> = with_arena(|arena| {
+        nodes.iter().filter_map(|node| Scan::new(node, tree, snapshot, arena)).collect()
+    });
     let mut columns_left = COLUMNS_MAX;
     for scan in &scans {
         let span = tree.uses.views.place(scan.node.span);
@@ -88,7 +89,7 @@ pub(crate) fn find(
 }
 
 impl<'t> Scan<'t> {
-    fn new(node: &'t Node, tree: &Tree, snapshot: &Snapshot) -> Option<Self> {
+    fn new(node: &'t Node, tree: &Tree, snapshot: &Snapshot, arena: &Arena) -> Option<Self> {
         let Source::Scan { topic, record, .. } = &*node.source else { return None };
         let relation = Relation::of_topic(topic)?;
         let Rows::PerTable(PerTable { identity, needs, .. }) = relation.rows else { return None };
@@ -97,17 +98,7 @@ impl<'t> Scan<'t> {
             members.find(|it| matches!(&it.0, Member::Field(own) if own == name)).map(|it| it.1)
         });
         let mut scan = Self { node, relation, needs, identity, passing: BTreeSet::new() };
-        let steps = scan.steps();
-        let has_condition = steps.iter().any(|op| matches!(op, Op::Filter(_)));
-        for (chunk, tables) in snapshot.tables.chunks(TABLES_PER_ARENA).enumerate() {
-            let passes = if has_condition {
-                scan.test(&steps, tables, tree)
-            } else {
-                vec![true; tables.len()]
-            };
-            let positions = (chunk * TABLES_PER_ARENA..).zip(passes);
-            scan.passing.extend(positions.filter(|it| it.1).map(|it| it.0));
-        }
+        scan.passing = scan.test(&snapshot.tables, tree, arena);
         Some(scan)
     }
 
@@ -125,32 +116,37 @@ impl<'t> Scan<'t> {
         steps.collect()
     }
 
-    /// Whether each table or its index can pass these steps. A step that fails rejects nothing.
-    fn test(&self, steps: &[&Op], tables: &[Table], tree: &Tree) -> Vec<bool> {
-        with_arena(|arena| {
-            let slots = arena.slots(tree.columns.len());
-            let mut passes = |oid: u32, name: &str| {
-                let values = [Value::integer(oid.into()), Value::Text(arena.text(name))];
-                for (slot, value) in self.identity.iter().zip(values) {
-                    slot.iter().for_each(|slot| slots[*slot] = value);
-                }
-                let result = steps.iter().find_map(|op| match op {
-                    Op::Let(slot, program) => {
-                        program.assign(*slot, slots, arena).err().map(|_| true)
-                    }
-                    Op::Filter(program) => match program.is_true(slots, arena) {
-                        Ok(true) => None,
-                        other => Some(other.is_err()),
-                    },
-                    _ => None,
-                });
-                result.unwrap_or(true)
-            };
-            tables
-                .iter()
-                .map(|it| passes(it.oid, &it.name) || passes(it.key_oid, &it.key_name()))
-                .collect()
-        })
+    /// The positions of the tables that can pass its steps, or whose indexes can. A step that fails rejects
+    /// nothing, and all tables pass once the arena has no work left.
+    fn test(&self, tables: &[Table], tree: &Tree, arena: &Arena) -> BTreeSet<usize> {
+        let steps = self.steps();
+        if !steps.iter().any(|op| matches!(op, Op::Filter(_))) {
+            return (0..tables.len()).collect();
+        }
+        let slots = arena.slots(tree.columns.len());
+        let mut passes = |oid: u32, name: &str| {
+            if arena.charge(0).is_err() {
+                return true;
+            }
+            let values = [Value::integer(oid.into()), Value::Text(arena.text(name))];
+            for (slot, value) in self.identity.iter().zip(values) {
+                slot.iter().for_each(|slot| slots[*slot] = value);
+            }
+            let result = steps.iter().find_map(|op| match op {
+                Op::Let(slot, program) => program.assign(*slot, slots, arena).err().map(|_| true),
+                Op::Filter(program) => match program.is_true(slots, arena) {
+                    Ok(true) => None,
+                    other => Some(other.is_err()),
+                },
+                _ => None,
+            });
+            result.unwrap_or(true)
+        };
+        let passing = tables
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| passes(it.oid, &it.name) || passes(it.key_oid, &it.key_name()));
+        passing.map(|(at, _)| at).collect()
     }
 
     /// The column with the OID, which is the cast of that field.
