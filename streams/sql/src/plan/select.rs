@@ -112,7 +112,13 @@ impl<'a> Binder<'a> {
             _ if is_answer && self.ends && is_cut => {
                 selected.order.extend(self.ties(&selected.rows));
             }
-            _ if is_answer => {}
+            _ if is_answer => {
+                if let Some((_, span)) = offset.filter(|_| selected.rows.table.is_some()) {
+                    let message = "OFFSET would skip the first changes of this table, and not rows";
+                    let error = SqlError::new(span, message, "add ORDER BY, or remove OFFSET");
+                    return Err(error.with_state(SqlState::FeatureNotSupported));
+                }
+            }
             (_, limit) if let Some(offset) = offset => {
                 selected = self.rows_after(selected, offset, limit)?;
             }
