@@ -15,7 +15,9 @@ use vltava_tests::harness::{
     now_ms, requests, rounds, seed,
 };
 
-use super::sessions::{TIMEOUT, check_detected, code, connect, hold_row, log_in, options, run};
+use super::sessions::{
+    TIMEOUT, check_detected, code, connect, connect_with_notices, hold_row, log_in, options, run,
+};
 use crate::suite::BINARY;
 use crate::suite::databases::server::{Kind, Server};
 use crate::suite::security::new_user;
@@ -28,6 +30,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, update_waits_for_the_rows_that_a_transaction_hides).takes(2, 30);
     suite.add_with(broker, update_keeps_other_fields_headers_and_key_bytes);
     suite.add_with(broker, statement_cannot_read_the_writes_of_its_transaction);
+    suite.add_with(broker, write_passes_on_the_warnings_of_its_query);
     suite.add_with(broker, write_that_reads_needs_both_permissions);
     suite.add_with(broker, seed_is_loaded_and_replaced_in_one_transaction).takes(4, 60);
     suite.add(concurrent_updates_and_a_producer_lose_nothing).takes(8, 100);
@@ -263,6 +266,18 @@ fn statement_cannot_read_the_writes_of_its_transaction(broker: &Broker) -> Teste
     let undone = "BEGIN; SAVEPOINT a; TRUNCATE @; ROLLBACK TO a; UPDATE @ SET n = n * 2; COMMIT";
     run(&mut client, &undone.replace('@', &table))?;
     assert_eq!(run(&mut client, &format!("SELECT * FROM {table} ORDER BY id"))?, ["1 2", "2 2"]);
+    Ok(())
+}
+
+fn write_passes_on_the_warnings_of_its_query(broker: &Broker) -> Tested {
+    let (user, _) = log_in(broker)?;
+    let (mut client, notices) = connect_with_notices(broker, &user)?;
+    run(&mut client, "CREATE TABLE long_keys (id text PRIMARY KEY, n int)")?;
+    run(&mut client, "CREATE INDEX ON long_keys")?;
+    // The key is too long for a lookup.
+    run(&mut client, &format!("UPDATE long_keys SET n = 1 WHERE id = '{}'", "k".repeat(9000)))?;
+    let notices: String = notices.try_iter().collect();
+    assert!(notices.contains("the query scans long_keys"), "{notices}");
     Ok(())
 }
 
