@@ -2,6 +2,7 @@ import java.sql.DatabaseMetaData;
 import java.sql.DriverManager;
 import java.sql.ResultSet;
 import java.sql.SQLException;
+import java.sql.Types;
 import java.util.List;
 
 /** Prints what JDBC's DatabaseMetaData finds at the server that the PG* variables name. */
@@ -24,7 +25,8 @@ public class JdbcCatalog {
             show("functions", () -> data.getFunctions(null, "public", "%"));
             show("procedures", () -> data.getProcedures(null, "public", "%"));
             show("parameters", () -> data.getProcedureColumns(null, "public", "%", "%"));
-            show("user types", () -> data.getUDTs(null, "public", "%", null));
+            // PostgreSQL also has a type for the rows of each table.
+            show("domains", () -> data.getUDTs(null, "public", "%", new int[] {Types.DISTINCT}));
             show("types", data::getTypeInfo, "TYPE_NAME", "numeric");
             show("databases", data::getCatalogs, "TABLE_CAT", "vltava");
             show("privileges", () -> data.getTablePrivileges(null, "public", "%"), "PRIVILEGE", "SELECT");
