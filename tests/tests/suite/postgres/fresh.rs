@@ -151,26 +151,26 @@ fn rows_after_repair(owner: &mut Owner, view: &str) -> Tested<Vec<String>> {
 
 fn view_fails_while_its_table_has_another_declaration(broker: &Broker) -> Tested {
     let mut owner = Owner::new(broker)?;
-    let table = "TABLE acc (id int PRIMARY KEY, v numeric(5, 1) NOT NULL)";
+    let table = "TABLE owed (id int PRIMARY KEY, v numeric(5, 1) NOT NULL)";
     owner.execute(&format!(
-        "CREATE {table}; INSERT INTO acc VALUES (2, 10);
-         CREATE MATERIALIZED VIEW acc_sum AS SELECT sum(v) AS n FROM acc;
-         CREATE MATERIALIZED VIEW acc_top AS SELECT max(n) AS n FROM acc_sum"
+        "CREATE {table}; INSERT INTO owed VALUES (2, 10);
+         CREATE MATERIALIZED VIEW owed_sum AS SELECT sum(v) AS n FROM owed;
+         CREATE MATERIALIZED VIEW owed_top AS SELECT max(n) AS n FROM owed_sum"
     ))?;
-    let select = "SELECT n FROM acc_top";
+    let select = "SELECT n FROM owed_top";
     let cause =
-        "55000 acc_top is not up to date: the materialized view acc_sum reads acc, which has";
-    cli(broker, "topic,delete,acc", "")?;
-    cli(broker, "produce,acc,--key-separator,|", "1|{\"id\":1,\"v\":5}\n1|{\"id\":1,\"v\":7.26}")?;
+        "55000 owed_top is not up to date: the materialized view owed_sum reads owed, which has";
+    cli(broker, "topic,delete,owed", "")?;
+    cli(broker, "produce,owed,--key-separator,|", "1|{\"id\":1,\"v\":5}\n1|{\"id\":1,\"v\":7.26}")?;
     assert_eq!(failure(&mut owner.client, select), format!("{cause} lost its declaration"));
-    assert_eq!(code(owner.client.batch_execute("CREATE TABLE acc (id int PRIMARY KEY)")), "2BP01");
+    assert_eq!(code(owner.client.batch_execute("CREATE TABLE owed (id int PRIMARY KEY)")), "2BP01");
     owner.execute(&format!("CREATE {table}"))?;
-    assert_eq!(rows_after_repair(&mut owner, "acc_top")?, ["7.3"]);
+    assert_eq!(rows_after_repair(&mut owner, "owed_top")?, ["7.3"]);
 
-    cli(broker, "topic,alter,acc,--config,vltava.table=CREATE TABLE \"acc\" (\"v\" text)", "")?;
+    cli(broker, "topic,alter,owed,--config,vltava.table=CREATE TABLE \"owed\" (\"v\" text)", "")?;
     assert_eq!(failure(&mut owner.client, select), format!("{cause} got another declaration"));
     owner.execute(&format!("CREATE OR REPLACE {table}"))?;
-    assert_eq!(rows_after_repair(&mut owner, "acc_top")?, ["7.3"]);
+    assert_eq!(rows_after_repair(&mut owner, "owed_top")?, ["7.3"]);
     Ok(())
 }
 
@@ -183,11 +183,11 @@ fn view_fails_while_its_input_has_another_kind(broker: &Broker) -> Tested {
     let select = "SELECT n FROM by_name";
     produce()?;
     owner.execute(&format!(
-        "CREATE {view}; CREATE MATERIALIZED VIEW by_change AS SELECT count(*) AS n FROM CHANGES(kinds)"
+        "CREATE {view}; CREATE MATERIALIZED VIEW by_key AS SELECT count(*) AS n FROM TABLE(kinds)"
     ))?;
     set_policy("compact")?;
     assert!(failure(&mut owner.client, select).ends_with("was a stream, and is now a table"));
-    assert_eq!(owner.rows("SELECT n FROM by_change")?, ["2"]);
+    assert_eq!(owner.rows("SELECT n FROM by_key")?, ["1"]);
     owner.execute(&format!("CREATE OR REPLACE {view}"))?;
     assert_eq!(owner.rows(select)?, ["1"]);
     set_policy("delete")?;
@@ -195,13 +195,15 @@ fn view_fails_while_its_input_has_another_kind(broker: &Broker) -> Tested {
     set_policy("compact")?;
     assert_eq!(rows_after_repair(&mut owner, "by_name")?, ["1"]);
 
+    set_policy("delete")?;
+    owner.execute(&format!("CREATE OR REPLACE {view}"))?;
     cli(broker, "topic,delete,kinds", "")?;
     produce()?;
     let cause = "it reads kinds, which was deleted and created again";
-    assert!(failure(&mut owner.client, "SELECT n FROM by_change").ends_with(cause));
+    assert!(failure(&mut owner.client, select).ends_with(cause));
     eventually("the view has stopped", || {
         let pipelines = run(&mut owner.client, "SHOW PIPELINES")?;
-        Ok(pipelines.iter().any(|it| it.starts_with("by_change stopped") && it.contains(cause)))
+        Ok(pipelines.iter().any(|it| it.starts_with("by_name stopped") && it.contains(cause)))
     })
 }
 
