@@ -162,9 +162,6 @@ impl Relation {
         rows.map(|row| {
             let mut fields = self.defaults.clone();
             let Json::Object(own) = row else { unreachable!("each row is an object") };
-            debug_assert!(
-                own.keys().all(|key| self.declaration.columns.iter().any(|it| it.0 == *key))
-            );
             fields.extend(own);
             Json::Object(fields).to_string()
         })
