@@ -186,8 +186,8 @@ impl Access {
         Ok(try_join_all(waits).await?.concat())
     }
 
-    /// Waits until the transactions that are now open in these topics and in those before them have ended, and
-    /// the statements in between have processed all their records. There is no time limit. Returns the
+    /// Waits until the transactions that are now open in these topics and in those before them have ended,
+    /// and the statements in between have processed all their records. There is no time limit. Returns the
     /// warnings for the caller, who needs only the permission to read these topics. Cancel-safe.
     ///
     /// Errors: a topic is a materialized view that cannot catch up, or that has failing rows unless

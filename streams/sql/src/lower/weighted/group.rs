@@ -5,8 +5,8 @@
 //!                    | the results that it has emitted
 //! ```
 //!
-//! While a materialized view is filled, its groups compute no results. One pass over the store emits them when
-//! the inputs have been read. So all that follows a group handles it once, and not once in each step.
+//! While a materialized view is filled, its groups compute no results. One pass over the store emits them
+//! when the inputs have been read. So all that follows a group handles it once, and not once in each step.
 
 use std::ops::Bound;
 use std::sync::Arc;
