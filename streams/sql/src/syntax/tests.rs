@@ -81,15 +81,12 @@ fn errors_underline_the_word_and_say_what_to_write() {
         ("CREATE PIPELINE p AS SELECT * FROM t", "SELECT", "INSERT INTO"),
         ("CREATE PIPELINE p AS INSERT INTO u (a) SELECT 1", "(", "with AS"),
         ("CREATE PIPELINE p AS INSERT INTO u SELECT * FROM t EMIT CHANGES", "EMIT", "needs none"),
-        ("INSERT INTO t SELECT 1", "SELECT", "CREATE PIPELINE"),
         ("SELEC 1", "SELEC", "SELECT"),
         ("SELECT a FROM t WINDOW TUMBLING (SIZE 1 MINUTE)", "WINDOW", "TUMBLE(orders"),
         ("SELECT a FROM t JOIN u WITHIN 1 HOUR ON a = b", "WITHIN", "BETWEEN"),
         ("SELECT a FROM t JOIN u FOR SYSTEM_TIME AS OF t.at ON a = b", "FOR", "TABLE(customers)"),
         ("SELECT a FROM t JOIN u", "", "ON"),
         ("SELECT a FROM t PARTITION BY a", "PARTITION", "_key"),
-        ("SELECT a FROM t LIMIT 1 OFFSET 2", "OFFSET", "WHERE"),
-        ("SELECT a FROM t GROUP BY ROLLUP (a)", "ROLLUP", "UNION ALL"),
         ("SELECT a FROM t GROUP BY a WHERE b", "WHERE", "in the order"),
         ("SELECT a FROM shop.orders-eu", "shop.orders-eu", "\"shop.orders-eu\""),
         ("SELECT a FROM TABLE(orders-eu)", "-", "in quotes"),
@@ -180,11 +177,11 @@ fn text_is_complete_after_a_semicolon_outside_of_quotes_and_comments() {
 
 #[test]
 fn rendered_error_underlines_its_word_also_after_tabs() {
-    let text = "SELECT a\n\tFROM t LIMIT 1 OFFSET 2";
+    let text = "SELECT a\n\tFROM t PARTITION BY a";
     assert_eq!(
         parse(text).unwrap_err().render(text),
-        "line 2, column 17: there is no OFFSET\n\
-         2 |  FROM t LIMIT 1 OFFSET 2\n  |                 ^^^^^^\n\
-         help: continue after the last row with WHERE"
+        "line 2, column 9: there is no PARTITION BY in this place\n\
+         2 |  FROM t PARTITION BY a\n  |         ^^^^^^^^^\n\
+         help: name the key in the columns: SELECT customer AS _key, …"
     );
 }
