@@ -371,7 +371,10 @@ fn read_only_warns_before_finalizing() -> Tested {
     Release::Current.restart(&mut broker)?;
     let mut owner = Owner::new(&broker)?;
     create_pipelines(&mut owner, "old", "repartition = true")?;
-    assert_eq!(failure(&mut owner.client, "FLUSH"), "0A000 FLUSH needs cluster version 7");
+    assert_eq!(
+        failure(&mut owner.client, "FLUSH"),
+        "0A000 FLUSH, and a write that reads, need cluster version 7"
+    );
     owner.execute("INSERT INTO old VALUES (1, 0)")?;
     let select = "SELECT ratio FROM old_copy";
     eventually("the row fails", || {
