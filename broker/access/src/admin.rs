@@ -24,6 +24,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId, TopicName};
 use vltava_sql::Declaration;
 
+use super::freshness::ChangedInput;
 use super::{Access, Action, actions};
 
 impl Access {
@@ -264,7 +265,17 @@ impl Access {
             replaces: false,
             operations: vec![(TABLE.to_owned(), table.map_or(ConfigOperation::Delete, set))],
         };
+        let image = self.node.metadata.image();
+        let current = image.topic(topic).and_then(|it| it.config.get(TABLE));
+        let is_repair = image.statements.values().any(|it| {
+            it.uses.reads.contains_key(topic)
+                && ChangedInput::find(&self.node, &image, &it.uses).is_some()
+        });
         let extends = |old: &str| {
+            // Otherwise the older copy of a view could remove a column that a later view reads.
+            if !is_repair && current.is_none_or(|current| current != old) {
+                return false;
+            }
             // A view also has copies of the declarations of its other inputs.
             table.zip(Declaration::parse(old).ok()).is_some_and(|(new, old)| {
                 (new.name == old.name || new.topic == old.topic) && new.extends(&old)

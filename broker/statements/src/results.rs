@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vltava_access::Node;
+use vltava_access::freshness::reads_alike;
 use vltava_access::statements::MissingPermission;
 use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::MetadataImage;
@@ -101,9 +102,10 @@ impl<'i> Redeclaration<'i> {
     /// A materialized view that would no longer equal its query.
     fn broken_view(&self) -> Option<Dependent> {
         self.record()?;
-        let new = self.new.clone().unwrap_or_default();
+        let plain = Declaration::plain(self.topic.name.as_str());
+        let new = self.new.as_ref().unwrap_or(&plain);
         let mut views = self.readers().filter(|it| matches!(it.0, Dependent::Materialized(_)));
-        views.find(|(_, copy)| !new.changed_columns(copy).is_empty()).map(|(view, _)| view)
+        views.find(|(_, copy)| !reads_alike(new, copy)).map(|(view, _)| view)
     }
 
     /// Lists the columns that get another type than they have in one of these declarations.

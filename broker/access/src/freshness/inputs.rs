@@ -105,11 +105,12 @@ impl ChangedInput {
 }
 
 /// Whether a view that was bound with `copy` has the result that it would have with the declaration `now`.
-fn reads_alike(now: &Declaration, copy: &Declaration) -> bool {
+pub fn reads_alike(now: &Declaration, copy: &Declaration) -> bool {
     // A new statement of a pipeline may add and reorder the columns of its table.
     let keeps_result = copy.is_derived()
         && !now.decodes_keys()
         && now.changed_columns(copy).is_empty()
+        && (now.has_one_row() || !copy.has_one_row())
         && (copy.primary_key.is_empty() || now.primary_key == copy.primary_key);
     keeps_result || now.extends(copy)
 }
