@@ -129,8 +129,10 @@ impl<'t> Scan<'t> {
                 return true;
             }
             let values = [Value::integer(oid.into()), Value::Text(arena.text(name))];
-            for (slot, value) in self.identity.iter().zip(values) {
-                slot.iter().for_each(|slot| slots[*slot] = value);
+            for (slot, value) in self.identity.into_iter().zip(values) {
+                if let Some(slot) = slot {
+                    slots[slot] = value;
+                }
             }
             let result = steps.iter().find_map(|op| match op {
                 Op::Let(slot, program) => program.assign(*slot, slots, arena).err().map(|_| true),

@@ -178,7 +178,9 @@ fn fill_and_change(seed: u64, filling: usize) -> (usize, usize) {
     }
     while running.step() {}
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    items.into_values().for_each(|(kind, price)| groups.entry(kind).or_default().push(price));
+    for (kind, price) in items.into_values() {
+        groups.entry(kind).or_default().push(price);
+    }
     let expected = groups.iter_mut().map(|(kind, prices)| {
         prices.sort_unstable();
         let (count, middle) = (prices.len(), prices[(prices.len() - 1) / 2]);
