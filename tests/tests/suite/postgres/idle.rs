@@ -57,7 +57,14 @@ fn idle_cursors_block_no_query_until_their_limit() -> Tested {
     // An open transaction ends its session, and so all cursors. Without one, the limit does not apply.
     run(&mut client, "SET idle_in_transaction_session_timeout = 1")?;
     eventually("the last cursor is idle", || Ok(used_bytes(&broker, "queries")? < 1.0))?;
-    run(&mut client, "BEGIN")?;
+    assert_eq!(run(&mut client, "SELECT 1")?, ["1"]);
+    // The client may read the end of the session together with the response.
+    if let Err(error) = client.batch_execute("BEGIN") {
+        assert!(
+            error.is_closed() || error.code().is_some_and(|it| it.code() == "25P03"),
+            "{error:?}"
+        );
+    }
     eventually("the memory is returned", || Ok(used_bytes(&broker, "sql_sessions")? < 1.0))?;
     assert!(client.batch_execute("COMMIT").is_err());
     Ok(())
