@@ -41,7 +41,7 @@ const PARTITIONS_MAX: i32 = 1000;
 /// Topics reject timestamps that are further in the future, by default.
 const AHEAD: Duration = Duration::from_hours(1);
 
-/// See `docs/reference/sql.md`.
+/// See `docs/reference/sql/create-pipeline.md`.
 #[derive(Clone)]
 pub(crate) struct Options {
     pub(crate) errors: String,

@@ -153,7 +153,7 @@ impl Names<'_, '_> {
         self.binder.check_third_dialect(&format!("this use of {text}"), *span)?;
         if !counts.contains(&args.len()) {
             let message = format!("{text} has the wrong number of arguments");
-            let help = "docs/reference/sql.md lists the functions that return rows";
+            let help = "docs/reference/sql/unnest.md lists the functions that return rows";
             return Err(SqlError::new(*span, message, help).with_state(SqlState::UndefinedFunction));
         }
         self.binder.check_size(*span, args.len())?;

@@ -18,7 +18,8 @@
 //!
 //! The value `null` is a tombstone. A topic keeps its records until another block of the page has new ones
 //! for it. A statement without a result must bind, and reject nothing. Each row of a Markdown table whose
-//! last columns are `example | result` is an example too.
+//! last columns are `example | result` is an example too. The pages in `docs/reference/sql` run only in
+//! dialect 3, so they need no comment `dialect`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -31,6 +32,9 @@ use vltava_sql::{Declaration, Plan, SqlError, parse};
 use vltava_streams::testing::TestRecord;
 
 use crate::support::{Cluster, LIMITS, values};
+
+/// The pages of the statements and clauses, which describe only dialect 3.
+const REFERENCE: &str = "../../docs/reference/sql";
 
 /// A text of SQL, with the topics that exist for it.
 pub(crate) struct Example {
@@ -46,12 +50,13 @@ pub(crate) fn all(dialect: &str) -> Vec<Example> {
     let mut pages = BTreeSet::new();
     for (directory, start) in [
         ("../../docs/reference", "sql"),
+        (REFERENCE, ""),
         ("../../docs/develop", "sql"),
         ("tests/sql/scenarios", ""),
     ] {
         let names = root.join(directory).read_dir().unwrap().map(|it| it.unwrap().file_name());
-        let names =
-            names.map(|name| name.into_string().unwrap()).filter(|it| it.starts_with(start));
+        let names = names.map(|name| name.into_string().unwrap());
+        let names = names.filter(|it| it.starts_with(start) && Path::new(it).extension().is_some());
         pages.extend(names.map(|name| format!("{directory}/{name}")));
     }
     let examples_of =
@@ -296,6 +301,7 @@ fn examples_give_the_results_that_they_show() {
 fn examples_that_name_no_dialect_also_hold_in_dialect_2() {
     let mut examples = all("2");
     examples.retain(|it| comments(&it.text, "dialect").is_empty());
+    examples.retain(|it| !Path::new(&it.place).starts_with(REFERENCE));
     check_all(&examples);
 }
 
