@@ -102,7 +102,7 @@ pub(crate) fn run(arguments: &[&str], input: &str) -> Tested<process::Output> {
 }
 
 /// Standard error without the reports of long waits, which depend on the load of the machine.
-fn without_waits(stderr: &str) -> String {
+pub(crate) fn without_waits(stderr: &str) -> String {
     stderr.split_inclusive('\n').filter(|it| !it.starts_with("vltava: still waiting: ")).collect()
 }
 

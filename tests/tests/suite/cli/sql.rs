@@ -1,4 +1,4 @@
-//! `vltava sql` and `POST /sql`: queries, dry runs, and the commands of the README and the guides.
+//! `vltava sql` and `POST /sql`: queries and dry runs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
@@ -13,16 +13,13 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawClient, Suite, Tested, eventually, paths, requests,
 };
 
-use super::{COMMAND_DEADLINE, run, without_waits, write};
+use super::{COMMAND_DEADLINE, run, write};
 use crate::suite::BINARY;
-use crate::suite::postgres::PSQL;
 
 mod schemas;
 mod workers;
 
 pub(super) fn add(suite: &mut Suite) {
-    suite.add(readme_commands_print_what_it_shows).takes(2, 30);
-    suite.add(psql_prints_what_the_guides_show).needs(&[PSQL]).takes(4, 40);
     suite.add(query_prints_exact_and_escaped_rows).takes(2, 30);
     suite.add(exit_status_shows_errors_and_incomplete_results).takes(2, 30);
     suite.add(query_behind_an_open_transaction_warns).takes(2, 30);
@@ -100,55 +97,6 @@ fn broker_with_orders() -> Tested<Broker> {
 
 fn text(path: &Path) -> Tested<&str> {
     Ok(path.to_str().ok_or("paths are UTF-8 here")?)
-}
-
-fn readme_commands_print_what_it_shows() -> Tested {
-    run_examples("README.md", "# Vltava", "## Try it")
-}
-
-fn psql_prints_what_the_guides_show() -> Tested {
-    run_examples("docs/start.md", "## Query a topic with SQL", "## Open the console")?;
-    run_examples("docs/develop/postgres.md", "## Connect", "## Logins")
-}
-
-/// Runs the commands between two headings of a page. A query is repeated, to wait for a pipeline.
-fn run_examples(page: &str, from: &str, to: &str) -> Tested {
-    let broker = Broker::start(BrokerOptions::new(BINARY).postgres())?;
-    let (host, port) = broker.postgres()?.split_once(':').ok_or("the address has no port")?;
-    let root = paths::tests_crate().join("..");
-    let page = std::fs::read_to_string(root.join(page))?;
-    let part = page.split_once(from).and_then(|(_, rest)| rest.split_once(to));
-    let blocks = part.ok_or("a heading is missing")?.0.split("```");
-    let examples = blocks.filter(|block| block.starts_with("console\n"));
-    let steps: Vec<&str> = examples.flat_map(|example| example.split("\n$ ").skip(1)).collect();
-    assert!(steps.len() >= 3, "{steps:?}");
-    let vltava =
-        r#"vltava() { if [ "$1" = sql ]; then "$0" "$@" --admin "$ADMIN"; else "$0" "$@"; fi; }"#;
-    for step in steps {
-        // A command ends with the first line that leaves no quote open.
-        let mut ends = step.match_indices('\n').map(|(at, _)| at);
-        let end = ends.find(|end| step[..*end].matches('"').count() % 2 == 0).ok_or("no output")?;
-        let (command, shown) = step.split_at(end);
-        let mut shell = process::isolated("sh");
-        shell
-            .current_dir(&root)
-            .env("ADMIN", broker.admin())
-            .envs([("PGHOST", host), ("PGPORT", port), ("PSQLRC", "/dev/null")])
-            .env("VLTAVA_BOOTSTRAP", broker.bootstrap());
-        shell.args(["-c", &format!("{vltava}\n{command}"), BINARY]);
-        eventually(&format!("the output is:{shown}"), || {
-            let Output { stdout, stderr, .. } =
-                process::succeed(&mut shell, b"", COMMAND_DEADLINE)?;
-            let stderr = without_waits(&stderr);
-            // psql prints notices before the result, and pads the names of columns.
-            let printed =
-                if command.starts_with("psql") { stderr + &stdout } else { stdout + &stderr };
-            let is_equal = printed.trim().lines().map(str::trim_end).eq(shown.trim().lines());
-            assert!(is_equal || command.contains("-c \"SELECT"), "{command}\n{printed}");
-            Ok(is_equal)
-        })?;
-    }
-    Ok(())
 }
 
 fn node_behind_a_proxy_hides_records_without_logins() -> Tested {

@@ -1,4 +1,7 @@
-//! The page of compatibility agrees with the tests, the clients' manifests and the served APIs.
+//! The examples in the docs work, and the page of compatibility agrees with the tests, the clients' manifests
+//! and the served APIs.
+
+mod examples;
 
 use std::collections::BTreeSet;
 
@@ -8,6 +11,7 @@ const PAGE: &str = "compatibility.md";
 
 /// Add this area last: it knows only the tests that `suite` already has.
 pub(super) fn add(suite: &mut Suite) {
+    examples::add(suite);
     let tests: BTreeSet<String> = suite.names().map(str::to_owned).collect();
     suite.add_case(page_names_only_existing_tests, "compatibility", move |test| test(&tests));
     suite.add(compatibility_page_has_the_tested_versions);
