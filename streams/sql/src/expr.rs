@@ -267,6 +267,10 @@ impl Program {
     fn direct(&self, slots: &[Value<'_>]) -> Option<&Step> {
         match &*self.steps {
             [only] => Some(only),
+            // This is the input of most aggregates.
+            [read @ Step::Slot(slot), Step::Check(param, _)] => {
+                param.takes_as_it_is(&slots[*slot]).then_some(read)
+            }
             // This is the input of an aggregate with a common `FILTER`.
             [Step::Common(slot, jump), rest @ .., Step::When(2, _), then, Step::Jump(1), other]
                 if rest.len() == *jump =>

@@ -272,16 +272,24 @@ impl Param {
         label: &str,
         arena: &'a Arena,
     ) -> Result<(), Failure> {
-        match (self, &*value) {
-            (Self::Any | Self::Json, _)
-            | (_, Value::Null)
-            | (Self::Bool, Value::Bool(_))
-            | (Self::Number | Self::Amount | Self::Scalar, Value::Number(_))
-            | (Self::Amount, Value::Interval(_))
-            | (Self::Text | Self::Scalar, Value::Text(_)) => {}
-            _ => *value = self.convert(*value, label, arena)?,
+        if !self.takes_as_it_is(value) {
+            *value = self.convert(*value, label, arena)?;
         }
         Ok(())
+    }
+
+    /// Whether the type of a value shows that [`Self::check`] accepts it without a change.
+    #[inline]
+    pub(super) fn takes_as_it_is(self, value: &Value<'_>) -> bool {
+        matches!(
+            (self, value),
+            (Self::Any | Self::Json, _)
+                | (_, Value::Null)
+                | (Self::Bool, Value::Bool(_))
+                | (Self::Number | Self::Amount | Self::Scalar, Value::Number(_))
+                | (Self::Amount, Value::Interval(_))
+                | (Self::Text | Self::Scalar, Value::Text(_))
+        )
     }
 
     /// The part of [`Self::check`] that is too long to inline.

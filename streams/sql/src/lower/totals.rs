@@ -13,8 +13,7 @@ use std::cmp::Ordering;
 use vltava_streams::Partial;
 
 use crate::expr::Aggregate;
-use crate::value::encoding::write_integer;
-use crate::value::{Decimal, Value, read_value, write_value};
+use crate::value::{Decimal, Value, read_value};
 
 const COUNT: u8 = 0;
 const SUM: u8 = 1;
@@ -47,7 +46,7 @@ pub(super) enum Total<'a> {
 impl Role {
     /// The role of a value that is an input of this function, without `DISTINCT`.
     #[inline]
-    pub(super) fn of(function: Aggregate, value: Value<'_>) -> Self {
+    fn of(function: Aggregate, value: Value<'_>) -> Self {
         match (function, value) {
             (Aggregate::Count, _) => Self::Counted,
             (Aggregate::Sum | Aggregate::Avg, Value::Number(number))
@@ -62,36 +61,50 @@ impl Role {
             _ => Self::Best(Ordering::Greater),
         }
     }
+}
+
+/// The input of one aggregate in one row.
+#[derive(Clone, Copy)]
+pub(super) struct Input<'a> {
+    pub(super) role: Role,
+    pub(super) value: Value<'a>,
+    pub(super) packed: &'a [u8],
+}
+
+#[expect(clippy::inline_always, reason = "a value then stays in registers, and is matched once")]
+impl<'a> Input<'a> {
+    /// Takes the next packed value of a row. Returns `None` at its end, or if it is damaged.
+    #[inline(always)]
+    pub(super) fn take(function: Aggregate, is_distinct: bool, row: &mut &'a [u8]) -> Option<Self> {
+        let all = *row;
+        let value = read_value(row)?;
+        let role = if is_distinct { Role::Shared } else { Role::of(function, value) };
+        Some(Self { role, value, packed: &all[..all.len() - row.len()] })
+    }
 
     /// Appends what the values of one class have in common. `scale` maps the scale of a number to its class.
-    #[inline]
-    pub(super) fn classify(self, value: Value<'_>, scale: fn(i32) -> i32, class: &mut Vec<u8>) {
-        match (self, value) {
-            (Self::Counted, _) => {}
-            (Self::Shared, _) => {
+    #[inline(always)]
+    pub(super) fn classify(self, scale: fn(i32) -> i32, class: &mut Vec<u8>) {
+        let Self { role, value, packed } = self;
+        match (role, value) {
+            (Role::Counted, _) => {}
+            (Role::Shared, _) => {
                 class.push(0);
-                write_value(value, class);
+                class.extend_from_slice(packed);
             }
             (_, Value::Number(number)) => {
-                class.push(value.rank());
-                write_integer(scale(number.scale()).into(), class);
+                let [low, high, ..] = scale(number.scale()).to_le_bytes();
+                class.extend_from_slice(&[value.rank(), low, high]);
             }
             // Adding a row may copy the state, which must therefore not be much larger than the row.
             _ => class.extend([value.rank(), value.size().max(SHORT_BYTES_MAX).ilog2() as u8]),
         }
     }
-}
 
-/// Adds some copies of a row to the cells, which start at the index `at` of a state. Each input comes with
-/// its role, and with its packed bytes.
-#[inline]
-pub(super) fn add<'a>(
-    inputs: impl Iterator<Item = (Role, Value<'a>, &'a [u8])>,
-    copies: i64,
-    state: &mut Partial<'_>,
-    mut at: usize,
-) {
-    for (role, value, packed) in inputs {
+    /// Adds some copies of it to the cell at an index of a state. Returns the index of the next cell.
+    #[inline(always)]
+    pub(super) fn add(self, copies: i64, state: &mut Partial<'_>, at: usize) -> usize {
+        let Self { role, value, packed } = self;
         let is_new = at == state.len();
         match (role, value) {
             (Role::Counted, _) => {
@@ -101,29 +114,35 @@ pub(super) fn add<'a>(
                 let cell = state[at + 1..].first_chunk_mut().expect("the cell has a count");
                 let added = if value.is_null() { 0 } else { copies };
                 *cell = (i64::from_le_bytes(*cell) + added).to_le_bytes();
-                at += COUNT_BYTES;
+                at + COUNT_BYTES
             }
             (Role::Summed, Value::Number(number)) => {
                 if is_new {
                     state.push(&[0; SUM_BYTES]);
                 }
                 add_to_sum(&mut state[at..at + SUM_BYTES], is_new, number, copies);
-                at += SUM_BYTES;
+                at + SUM_BYTES
             }
             _ if is_new => {
                 state.push(&[VALUE]);
                 state.push(packed);
-                at = state.len();
+                state.len()
             }
-            _ => {
+            // The class has these bytes, so the cell has them too.
+            (Role::Shared | Role::Summed, _) => at + 1 + packed.len(),
+            (Role::Best(best), _) => {
                 let mut rest = &state[at + 1..];
                 let old = read_value(&mut rest).expect("the cell has a value");
-                let cell = at + 1..state.len() - rest.len();
-                at = cell.end;
-                if matches!(role, Role::Best(best) if old.total_cmp(value) != best) {
-                    at = cell.start + packed.len();
-                    state.replace(cell, packed);
+                let end = state.len() - rest.len();
+                let order = match (old, value) {
+                    (Value::Number(old), Value::Number(new)) => old.cmp(&new),
+                    _ => old.total_cmp(value),
+                };
+                if order == best {
+                    return end;
                 }
+                state.replace(at + 1..end, packed);
+                at + 1 + packed.len()
             }
         }
     }
@@ -171,15 +190,5 @@ pub(super) fn read(mut cells: &[u8]) -> impl Iterator<Item = Total<'_>> {
             }
             _ => Total::Value(read_value(&mut cells)?),
         })
-    })
-}
-
-/// Each of some packed values, with its bytes.
-#[inline]
-pub(super) fn unpack(mut packed: &[u8]) -> impl Iterator<Item = (Value<'_>, &[u8])> {
-    std::iter::from_fn(move || {
-        let all = packed;
-        let value = read_value(&mut packed)?;
-        Some((value, &all[..all.len() - packed.len()]))
     })
 }

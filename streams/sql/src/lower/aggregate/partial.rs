@@ -20,7 +20,7 @@ use crate::expr::{Accumulator, Aggregate};
 use crate::lower::bytes::{PARTIAL, RowFormat, damaged, write_part};
 use crate::lower::checked;
 use crate::lower::spelling::Spelling;
-use crate::lower::totals::{self, Role, Total};
+use crate::lower::totals::{self, Input, Role, Total};
 use crate::plan::tree::{Aggregation, Tree, WindowKind};
 use crate::value::{DIGITS_MAX, Decimal, Value};
 
@@ -106,8 +106,10 @@ impl Partials {
     #[cold]
     fn check_sums(&self, row: &[u8]) {
         let Some(needs_order) = &self.needs_order else { return };
-        for ((_, function, _), (_, value, _)) in self.calls.iter().zip(self.inputs(row)) {
-            let is_harmless = match value {
+        let mut inputs = self.input.packed(row);
+        for &(_, function, is_distinct) in &self.calls {
+            let Some(input) = Input::take(function, is_distinct, &mut inputs) else { return };
+            let is_harmless = match input.value {
                 Value::Number(it) => it.digits() - it.scale() <= HARMLESS_DIGITS_MAX,
                 other => other.is_null(),
             };
@@ -115,15 +117,6 @@ impl Partials {
                 needs_order.store(true, Ordering::Relaxed);
             }
         }
-    }
-
-    /// The inputs of the aggregates in a row.
-    #[inline]
-    fn inputs<'a>(&self, row: &'a [u8]) -> impl Iterator<Item = (Role, Value<'a>, &'a [u8])> {
-        let values = totals::unpack(self.input.packed(row));
-        self.calls.iter().zip(values).map(|(&(_, function, is_distinct), (value, packed))| {
-            (if is_distinct { Role::Shared } else { Role::of(function, value) }, value, packed)
-        })
     }
 }
 
@@ -141,8 +134,10 @@ impl Combiner for Partials {
         }
         let (spelling, row) = Spelling::split(row);
         class.extend_from_slice(spelling.0);
-        for (&(_, _, is_distinct), (role, value, packed)) in self.calls.iter().zip(self.inputs(row))
-        {
+        let mut inputs = self.input.packed(row);
+        for &(_, function, is_distinct) in &self.calls {
+            let Some(input) = Input::take(function, is_distinct, &mut inputs) else { break };
+            let Input { role, value, packed } = input;
             let is_possible = match (role, value) {
                 (Role::Counted, _) | (_, Value::Null) => true,
                 (_, Value::Json(_)) => false,
@@ -159,7 +154,7 @@ impl Combiner for Partials {
             }
             let scales: fn(i32) -> i32 =
                 if role == Role::Summed { |scale| scale / CLASS_SCALES } else { |_| 0 };
-            role.classify(value, scales, class);
+            input.classify(scales, class);
         }
         true
     }
@@ -173,7 +168,11 @@ impl Combiner for Partials {
         if before == 0 {
             state.push(spelling.0);
         }
-        totals::add(self.inputs(row), 1, state, ROWS_BYTES + spelling.0.len());
+        let (mut inputs, mut at) = (self.input.packed(row), ROWS_BYTES + spelling.0.len());
+        for &(_, function, is_distinct) in &self.calls {
+            let Some(input) = Input::take(function, is_distinct, &mut inputs) else { break };
+            at = input.add(1, state, at);
+        }
         true
     }
 

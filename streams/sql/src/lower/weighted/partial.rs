@@ -13,7 +13,7 @@ use vltava_streams::weighted::{Halt, RowCombiner, State, Weight};
 
 use super::bag::{Aggregator, Bag, intact};
 use crate::lower::spelling::Spelling;
-use crate::lower::totals::{self, Role, Total};
+use crate::lower::totals::{self, Input, Total};
 use crate::value::encoding::{read_integer, write_integer};
 use crate::value::{Value, read_value, write_value};
 
@@ -30,34 +30,30 @@ impl Partials {
         let is_useful = |it: &Aggregator| it.only_grows || !it.stores_values();
         aggregators.iter().all(is_useful).then_some(Self(aggregators))
     }
-
-    #[inline]
-    fn inputs<'a>(&self, row: &'a [u8]) -> impl Iterator<Item = (Role, Value<'a>, &'a [u8])> {
-        self.0.iter().zip(totals::unpack(row)).map(|(it, (value, packed))| {
-            (
-                if it.is_distinct { Role::Shared } else { Role::of(it.function, value) },
-                value,
-                packed,
-            )
-        })
-    }
 }
 
 impl RowCombiner for Partials {
     #[inline]
     fn class(&self, row: &[u8], class: &mut Vec<u8>) {
-        let (spelling, row) = Spelling::split(row);
+        let (spelling, mut row) = Spelling::split(row);
         class.extend_from_slice(spelling.0);
-        self.inputs(row).for_each(|(role, value, _)| role.classify(value, |scale| scale, class));
+        for it in &self.0 {
+            let Some(input) = Input::take(it.function, it.is_distinct, &mut row) else { return };
+            input.classify(|scale| scale, class);
+        }
     }
 
     #[inline]
     fn add(&self, row: &[u8], copies: i64, state: &mut Partial<'_>) {
-        let (spelling, row) = Spelling::split(row);
+        let (spelling, mut row) = Spelling::split(row);
         if state.is_empty() {
             state.push(spelling.0);
         }
-        totals::add(self.inputs(row), copies, state, spelling.0.len());
+        let mut at = spelling.0.len();
+        for it in &self.0 {
+            let Some(input) = Input::take(it.function, it.is_distinct, &mut row) else { return };
+            at = input.add(copies, state, at);
+        }
     }
 
     fn write(&self, state: &[u8], out: &mut Vec<u8>) {
