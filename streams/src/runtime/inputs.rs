@@ -470,7 +470,8 @@ impl Input {
         let has_gap = position.offset < log_start_offset;
         if self.is_weighted() && (has_gap || matches!(continuity, Continuity::LostFrom(_))) {
             return Err(Unreadable::Lost(format!(
-                "{source} has lost changes of a table; replace the pipeline with `REBUILD`"
+                "{source} has lost changes of a table; replace the pipeline with `REBUILD`, or the \
+                 materialized view with `CREATE OR REPLACE`"
             )));
         }
         let unread = task.first_unread(at);

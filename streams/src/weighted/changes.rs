@@ -31,8 +31,10 @@ impl Halt {
     }
 
     fn rebuild(cause: &str) -> Self {
-        let reason =
-            format!("{cause}; run its statement as `CREATE OR REPLACE PIPELINE … REBUILD`");
+        let reason = format!(
+            "{cause}; run its statement as `CREATE OR REPLACE PIPELINE … REBUILD`, or as `CREATE OR \
+             REPLACE MATERIALIZED VIEW`"
+        );
         Self { reason, needs_rebuild: true }
     }
 

@@ -19,11 +19,12 @@ impl StatefulExecutor {
             Some(DeliveryError::Truncated(reason))
                 if !self.cx.is_stopped() && self.confirm_loss() =>
             {
-                self.cx.stop_for_decision(&format!(
-                    "{reason}; process the input again with `vltava pipeline reset {} --to-earliest`, \
-                     which repeats all outputs, or, for a table in SQL, with `REBUILD`",
+                let advice = self.cx.pipeline.program().how_to_start_over(format!(
+                    "process the input again with `vltava pipeline reset {} --to-earliest`, which \
+                     repeats all outputs, or, for a table in SQL, with `REBUILD`",
                     self.cx.pipeline.name()
                 ));
+                self.cx.stop_for_decision(&format!("{reason}; {advice}"));
             }
             _ => {}
         }

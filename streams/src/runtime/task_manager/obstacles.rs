@@ -26,10 +26,10 @@ pub(super) fn of_changelog(
     let name = program.name();
     let log = program.changelog_of(first);
     let choice = || {
-        format!(
+        program.how_to_start_over(format!(
             "process the input again with `vltava pipeline reset {name} --to-earliest`, or continue without \
              the earlier state with `--to-current`"
-        )
+        ))
     };
     if access.topic(&log).is_some() {
         let mut others = program.read_with(first)[1..].iter();
@@ -88,6 +88,7 @@ pub(super) fn of_partitions(
     } else {
         format!("{change}, and start over with `vltava pipeline reset {name} --to-earliest`")
     };
+    let advice = program.how_to_start_over(advice);
     if let Some((other, others)) = topics.iter().find(|(_, others)| *others != partitions) {
         return Some(format!(
             "{topic} and {other} are read together, but have {partitions} and {others} partitions: give them \
