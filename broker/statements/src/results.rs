@@ -86,26 +86,38 @@ impl<'i> Redeclaration<'i> {
         (config != self.topic.config).then_some(MetadataRecord::TopicConfig { id, config })
     }
 
-    /// The statements that read the table, each with its copy of the declaration.
-    fn readers(&self) -> impl Iterator<Item = (Dependent, Declaration)> {
-        let table = self.topic.name.as_str();
-        let readers = self.image.statements.iter().filter(move |(_, it)| {
-            it.phase != Phase::Dropping && it.uses.reads.contains_key(table)
-        });
-        readers.filter_map(move |(name, reader)| {
-            let mut copies = reader.uses.tables.values();
-            let copy = copies.find(|text| Declaration::name_in(text) == Some(table))?;
-            Some((Dependent::of_statement(name, reader), Declaration::parse(copy).ok()?))
+    /// The statements that read the table, with their names.
+    fn readers(&self) -> impl Iterator<Item = (&str, &Statement)> {
+        let all = self.image.statements.iter().map(|(name, it)| (name.as_str(), &**it));
+        all.filter(|(_, it)| {
+            it.phase != Phase::Dropping && it.uses.reads.contains_key(self.topic.name.as_str())
         })
+    }
+
+    /// The declaration that the table had when a reader was created, if it had one.
+    fn copy_of(&self, reader: &Statement) -> Option<Declaration> {
+        let table = self.topic.name.as_str();
+        let mut copies = reader.uses.tables.values();
+        Declaration::parse(copies.find(|text| Declaration::name_in(text) == Some(table))?).ok()
     }
 
     /// A materialized view that would no longer equal its query.
     fn broken_view(&self) -> Option<Dependent> {
         self.record()?;
-        let plain = Declaration::plain(self.topic.name.as_str());
+        let table = self.topic.name.as_str();
+        let plain = Declaration::plain(table);
         let new = self.new.as_ref().unwrap_or(&plain);
-        let mut views = self.readers().filter(|it| matches!(it.0, Dependent::Materialized(_)));
-        views.find(|(_, copy)| !reads_alike(new, copy)).map(|(view, _)| view)
+        let is_broken = |view: &Statement| match self.copy_of(view) {
+            Some(copy) => !reads_alike(new, &copy),
+            None => {
+                let start = view.uses.starts.get(table);
+                let becomes_table =
+                    self.new.is_some() && start.is_some_and(|it| it.is_plain_stream);
+                becomes_table || !reads_alike(new, &plain)
+            }
+        };
+        let (name, view) = self.readers().find(|(_, it)| it.uses.is_view && is_broken(it))?;
+        Some(Dependent::of_statement(name, view))
     }
 
     /// Lists the columns that get another type than they have in one of these declarations.
@@ -154,7 +166,8 @@ impl SqlAccess<'_> {
             let help = |_: &Dependent| "only add columns, or drop that view first";
             return Err(self.rejected_for_dependent(needed.into(), span, help));
         }
-        if let Some(columns) = change.retyped(change.readers().map(|(_, copy)| copy)) {
+        let copies = change.readers().filter_map(|(_, reader)| change.copy_of(reader));
+        if let Some(columns) = change.retyped(copies) {
             notes.push(format!(
                 "The readers of {table} keep the old types of these columns until they are rebuilt, and \
                  fail the rows that do not fit: {columns}."

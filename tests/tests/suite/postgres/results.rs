@@ -68,6 +68,7 @@ fn types_and_keys_pass_through_declarations() -> Tested {
 
     sql.run("DROP PIPELINE jan")?;
     readers_never_round_a_changed_type(&broker, client, sql)?;
+    first_declaration_stops_no_view(&broker, client, sql)?;
     declaration_follows_its_pipeline(client, sql)?;
     deleted_table_is_declared_again(&broker, client)
 }
@@ -103,6 +104,18 @@ fn readers_never_round_a_changed_type(broker: &Broker, client: &mut Client, sql:
     assert!(preview.contains("fail the rows that do not fit: price."), "{preview}");
     await_rows(client, "SELECT price FROM copy", &[])?;
     sql.run("DROP PIPELINE copy").map(drop)
+}
+
+fn first_declaration_stops_no_view(broker: &Broker, client: &mut Client, sql: &Sql) -> Tested {
+    let mut kafka = RawClient::connect(broker.bootstrap())?;
+    let table = requests::create_topic(&mut kafka, "older", 1, &[("cleanup.policy", "compact")])?;
+    let body = format!("AS INSERT INTO \"{table}\" SELECT id, sent FROM s");
+    sql.run(&format!("CREATE PIPELINE older {body}"))?;
+    run(client, &format!("CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM \"{table}\""))?;
+    let rebuild = format!("CREATE OR REPLACE PIPELINE older REBUILD {body}");
+    sql.reject(&rebuild, "the materialized view counted depends on older")?;
+    run(client, "DROP MATERIALIZED VIEW counted")?;
+    sql.run("DROP PIPELINE older").map(drop)
 }
 
 fn deleted_table_is_declared_again(broker: &Broker, client: &mut Client) -> Tested {
