@@ -101,7 +101,15 @@ impl StoreVersion {
         if self.validate_only {
             return VersionFile::check_supported(self.version).map_err(|error| error.to_string());
         }
-        let raised = tasks::spawn_blocking(move || file.raise(self.version)).await;
-        raised.map_err(|panic| panic.to_string())?.map_err(|error| error.to_string())
+        let version = self.version;
+        let is_higher = version > file.cluster_version();
+        let raised = tasks::spawn_blocking(move || file.raise(version)).await;
+        raised.map_err(|panic| panic.to_string())?.map_err(|error| error.to_string())?;
+        if is_higher {
+            tracing::info!(
+                %version, "stored the cluster version; older releases now reject this directory"
+            );
+        }
+        Ok(())
     }
 }

@@ -161,9 +161,6 @@ impl VersionFile {
             version.first_release().clone_into(&mut content.first_release);
             self.place.iter().try_for_each(|(disk, dir)| write(&**disk, dir, &content))?;
             *self.content.lock() = content;
-            tracing::info!(
-                %version, "stored the cluster version; older releases now reject this directory"
-            );
         }
         Ok(())
     }

@@ -136,6 +136,12 @@ fn ready_line_names_what_it_serves() -> Tested {
     assert!(broker.admin().starts_with("127.0.0.1:"));
     assert!(std::net::TcpStream::connect(broker.admin()).is_ok());
     assert!(broker.data_dir().is_dir());
+
+    // A first start has no reason to mention upgrades.
+    let log = broker.stderr()?;
+    for topic in ["cluster version", "releases", "dialect", "finaliz"] {
+        assert!(!log.contains(topic), "{log}");
+    }
     Ok(())
 }
 
