@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
+mod docs;
 mod imports;
 mod installs;
 mod manifests;
@@ -63,27 +64,28 @@ fn root() -> &'static Path {
 }
 
 fn sources() -> Vec<Source> {
-    let root = root();
     let mut sources = Vec::new();
     for name in CRATES {
-        collect(root, &root.join(name), &mut sources);
+        collect(&root().join(name), Some("rs"), &mut sources);
     }
     assert!(sources.len() > 50, "only {} sources found", sources.len());
     sources
 }
 
-fn collect(root: &Path, directory: &Path, sources: &mut Vec<Source>) {
+/// Adds the files below `directory` that have the extension, or all files.
+fn collect(directory: &Path, extension: Option<&str>, sources: &mut Vec<Source>) {
     let entries = std::fs::read_dir(directory).expect("the tree can be read");
     for entry in entries {
         let path: PathBuf = entry.expect("the tree can be read").path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if path.is_dir() {
             if name != "target" && !name.starts_with('.') {
-                collect(root, &path, sources);
+                collect(&path, extension, sources);
             }
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = std::fs::read_to_string(&path).expect("sources are UTF-8");
-            let relative = path.strip_prefix(root).expect("it lies below the root");
+        } else if extension.is_none_or(|wanted| path.extension().is_some_and(|it| it == wanted)) {
+            let bytes = std::fs::read(&path).expect("the tree can be read");
+            let text = String::from_utf8_lossy(&bytes).into_owned();
+            let relative = path.strip_prefix(root()).expect("it lies below the root");
             let path = relative.to_str().expect("paths are UTF-8").to_owned();
             sources.push(Source { path, text });
         }

@@ -104,8 +104,8 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
         .bound(Bound::OneOf(&["read_committed", "read_uncommitted"]))
         .typed(
             ConfigType::String,
-            "Whether records of open and aborted transactions are delivered, from cluster version 6 \
-             on. Kafka's default is read_uncommitted.",
+            "Whether records of open and aborted transactions are delivered. Kafka's default is \
+             read_uncommitted.",
         ),
     key("share.order", "none").bound(Bound::OneOf(&["none", "key"])).typed(
         ConfigType::String,

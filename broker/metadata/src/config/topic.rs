@@ -219,7 +219,7 @@ config_table! {
     /// Allows remote.storage.enable to become false, which deletes the records that are only in the store.
     remote_log_delete_on_disable: bool = key("remote.log.delete.on.disable", "false");
     /// Whether the topic is tiered: its records are uploaded to store.url, and old ones are kept only there.
-    /// It is then never compacted, even if log.cleanup.policy changes. It needs cluster version 6.
+    /// It is then never compacted, even if log.cleanup.policy changes.
     remote_storage_enable: bool = key(TIERED, "false").later_words(&[("true", ClusterVersion::V6)]);
     /// The size of a partition above which its oldest segments are deleted; -1 is no limit.
     retention_bytes: i64 = key("retention.bytes", "-1").synonyms(&[same("log.retention.bytes")]);
@@ -243,7 +243,7 @@ config_table! {
         .synonyms(&[same("unclean.leader.election.enable")])
         .no_effect(VOTES);
     /// `key` if each replica keeps the last record of each key, so that SQL finds a row without a scan.
-    /// `CREATE INDEX` sets it, and `DROP INDEX` removes it. It needs cluster version 6. Not a Kafka setting.
+    /// `CREATE INDEX` sets it, and `DROP INDEX` removes it. Not a Kafka setting.
     _: Option<String> = unset(INDEX).bound(Bound::OneOf(&[INDEX_KEY])).since(ClusterVersion::V6);
     /// The columns that make up the key of each record, with commas between them. Without them, only
     /// conditions on `_key` use the index. `CREATE INDEX` checks and sets them. Not a Kafka setting.
@@ -252,7 +252,7 @@ config_table! {
     /// a table, or as `CHANGES(topic)`. A pipeline sets it when it creates its table. Not a Kafka setting.
     _: Option<String> = unset(ROWS).bound(Bound::OneOf(&[ROWS_TABLE]));
     /// The declaration with which SQL reads the topic. `CREATE TABLE` sets it, and `DROP TABLE` removes it.
-    /// It needs cluster version 6. Not a Kafka setting.
+    /// Not a Kafka setting.
     _: Option<String> = unset(TABLE).since(ClusterVersion::V6);
 }
 
