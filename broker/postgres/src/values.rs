@@ -28,6 +28,9 @@ mod tests;
 const EPOCH_DAYS: i64 = calendar::days(2000, 1, 1);
 /// The first byte of a binary `jsonb`.
 const JSONB_VERSION: u8 = 1;
+/// The OIDs of types that only the catalog has.
+const NAME: u32 = 19;
+const NAME_ARRAY: u32 = 1003;
 const INT2VECTOR: u32 = 22;
 
 /// Checks the formats for `count` values.
@@ -61,7 +64,11 @@ pub(crate) fn row_description(columns: &[Column], formats: &[i16]) -> RowDescrip
         // The name may come from a record, and a zero byte would end it.
         let (name, format) =
             (column.name.replace('\0', "\u{fffd}"), i16::from(is_binary(formats, index)));
-        let oid = if column.modifier == Modifier::Vector { INT2VECTOR } else { column.ty.oid() };
+        let oid = match column.modifier {
+            Modifier::Vector => INT2VECTOR,
+            Modifier::Names => NAME_ARRAY,
+            _ => column.ty.oid(),
+        };
         FieldDescription::new(name, 0, 0, oid, size, column.modifier.number(), format)
     });
     RowDescription::new(fields.collect())
@@ -78,6 +85,12 @@ pub(crate) fn data_row(
     read_cells(row, columns, &mut |index, cell| match (cell, is_binary(formats, index)) {
         (Some(Cell::Array(_, elements)), false) if columns[index].modifier == Modifier::Vector => {
             write_value(Some(Cell::Text(&vector_text(elements))), Some(style), &mut out);
+        }
+        (Some(Cell::Array(..)), true) if columns[index].modifier == Modifier::Names => {
+            // The OID of the elements follows the length, the dimensions and the flags.
+            let oid = out.len() + 12;
+            write_value(cell, None, &mut out);
+            out[oid..oid + 4].copy_from_slice(&NAME.to_be_bytes());
         }
         (_, is_binary) => write_value(cell, (!is_binary).then_some(style), &mut out),
     })?;

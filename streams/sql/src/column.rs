@@ -318,6 +318,8 @@ pub enum Modifier {
     },
     /// The array is an `int2vector` of the catalog.
     Vector,
+    /// The array is a `name[]` of the catalog.
+    Names,
 }
 
 impl Modifier {
@@ -334,7 +336,7 @@ impl Modifier {
     pub fn number(self) -> i32 {
         match self {
             Self::Digits { precision, scale } => ((precision << 16) + scale + 4) as i32,
-            Self::None | Self::Vector => -1,
+            Self::None | Self::Vector | Self::Names => -1,
         }
     }
 }

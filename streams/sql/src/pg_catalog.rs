@@ -63,6 +63,10 @@ pub(crate) enum SpecialType {
     Vector,
     /// `regproc`: the name of a function, or `-`, which equals 0.
     Function,
+    /// `name`, which differs from `text` only in the type of its arrays.
+    Name,
+    /// `name[]`. Some clients parse it themselves, and fail on a `text[]`.
+    Names,
 }
 
 /// How the rows of a relation are computed. Each is an object with the columns that differ from their
@@ -122,13 +126,14 @@ impl Relation {
             let special = match own {
                 "int2vector" | "oidvector" => Some(SpecialType::Vector),
                 "regproc" => Some(SpecialType::Function),
+                "name" => Some(SpecialType::Name),
                 _ => None,
             };
             special_columns.extend(special.map(|it| (column.to_owned(), it)));
             if own != written {
                 let default = match ty {
                     ColumnType::Boolean => false.into(),
-                    ColumnType::Text => if special.is_some() { "-" } else { "" }.into(),
+                    ColumnType::Text => if own == "regproc" { "-" } else { "" }.into(),
                     ColumnType::Array(_) => Json::Array(Vec::new()),
                     _ => 0.into(),
                 };

@@ -152,11 +152,13 @@ impl Names<'_, '_> {
         let (function, program) = function.bind(call, self)?;
         self.typing_of(expr)?;
         let text = self.describe(expr);
+        let special_type = self.special_type_of_aggregate(call);
         self.aliases = aliases;
         // The input has a slot of its own, so that a stored row says which aggregate each value is for.
         let (input, result) = (self.binder.column(&text), self.binder.column(&text));
         self.binder.columns[input].exact_text = self.describe_exactly(expr);
         self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
+        self.binder.columns[result].special_type = special_type;
         self.note_shape(result, expr);
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         group.before.push(Op::Let(input, program));

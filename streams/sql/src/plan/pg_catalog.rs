@@ -9,8 +9,8 @@ use super::tree::Slot;
 use super::used_views::index_of;
 use super::{Binder, Relation};
 use crate::ast::{
-    BinaryOperator, CreatePipeline, Expr, ExprKind, Name, Query, RelationKind, TableName, Target,
-    TypeName,
+    BinaryOperator, Call, CreatePipeline, Expr, ExprKind, Name, Query, RelationKind, TableName,
+    Target, TypeName,
 };
 use crate::catalog::Catalog;
 use crate::column::{ColumnType, Modifier};
@@ -88,6 +88,7 @@ impl Binder<'_> {
     pub(super) fn modifier(&self, slot: Slot, ty: ColumnType) -> Modifier {
         match self.columns[slot].special_type {
             Some(SpecialType::Vector) if ty == ColumnType::SmallInt.array() => Modifier::Vector,
+            Some(SpecialType::Names) if ty == ColumnType::Text.array() => Modifier::Names,
             _ => Modifier::of(ty, &self.precision(slot)),
         }
     }
@@ -186,6 +187,14 @@ impl Names<'_, '_> {
         self.binder.reads.iter().find(|it| is_catalog_topic(&it.topic))?;
         let (slot, _) = self.resolve(path).ok()?;
         self.binder.columns[slot].special_type
+    }
+
+    /// The same for the result of an aggregate.
+    pub(super) fn special_type_of_aggregate(&mut self, call: &Call) -> Option<SpecialType> {
+        let ("array_agg", [element]) = (call.name.text.as_str(), &call.args[..]) else {
+            return None;
+        };
+        (self.special_type(element)? == SpecialType::Name).then_some(SpecialType::Names)
     }
 
     /// An equal expression that does not depend on such a type, if this one does.

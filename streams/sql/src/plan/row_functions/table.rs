@@ -7,6 +7,7 @@ use crate::ast::{Expr, ExprKind, RelationKind};
 use crate::column::ColumnType::{self, Interval, Jsonb, Text, Timestamp, TimestampTz};
 use crate::error::{SqlError, SqlState};
 use crate::expr::add;
+use crate::pg_catalog::SpecialType;
 use crate::plan::inference::{Basis, cast};
 use crate::plan::scope::Names;
 use crate::value::{Arena, Decimal, Failure, Value};
@@ -32,7 +33,7 @@ static FUNCTIONS: &[RowFunction] = &[
     }),
     ("generate_series", 2..=3, series),
     ("generate_subscripts", 2..=2, |names, args| {
-        if names.special_type(&args[0]).is_none() {
+        if names.special_type(&args[0]) != Some(SpecialType::Vector) {
             return Ok(vec![Elements::subscripts("", args.to_vec())]);
         }
         // The subscripts of the catalog's vectors start at 0.
