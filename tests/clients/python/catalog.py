@@ -1,6 +1,6 @@
 """Prints what a tool finds in the catalog of the server that the PG* variables name.
 
-    catalog.py sqlalchemy|django|pgcli|asyncpg
+    catalog.py sqlalchemy|django|pgcli|asyncpg|pandas|ibis|adbc|odbc
 """
 
 import os
@@ -44,6 +44,25 @@ def use_django():
     django.setup()
     call_command("inspectdb", "--include-views")
 
+    from django.db import models
+
+    class Customer(models.Model):
+        id = models.BigIntegerField(primary_key=True)
+        name = models.TextField()
+        rank = models.SmallIntegerField()
+
+        class Meta:
+            app_label, db_table = "shop", "customers"
+
+    Customer.objects.bulk_create([Customer(id=3, name="Cy", rank=1), Customer(id=4, name="Di", rank=2)])
+    Customer.objects.create(id=5, name="Ed", rank=3)
+    customer = Customer.objects.get(pk=3)
+    customer.name = "Cyril"
+    customer.save()
+    show("updated", Customer.objects.filter(name__icontains="D").update(rank=models.F("rank") + 10))
+    show("deleted", Customer.objects.filter(rank__gt=12).delete())
+    show("page", list(Customer.objects.order_by("id").values_list()[1:4]))
+
 
 def use_pgcli():
     from pgcli.pgexecute import PGExecute
@@ -56,6 +75,7 @@ def use_pgcli():
         show(part, [row for row in getattr(executor, part)() if row[0] == "public"])
     show("keys", list(executor.foreignkeys()))
     show("functions", [function for function in executor.functions() if function.schema_name == "public"])
+    show("rows", [list(result[1]) for result in executor.run("SELECT * FROM prices")])
 
 
 def use_asyncpg():
@@ -69,9 +89,68 @@ def use_asyncpg():
         # It reads the catalog when it first sees the type of an array.
         show("parameter", await connection.fetch("SELECT name FROM customers WHERE id = ANY($1) ORDER BY id", [2, 1]))
         show("result", await connection.fetch("SELECT ARRAY[price], $1::uuid[] AS tokens FROM prices", [uuid.UUID(int=7)]))
+        show("names", await connection.fetch("SELECT array_agg(relname ORDER BY relname) FROM pg_class WHERE relnamespace = 2200"))
         await connection.close()
 
     asyncio.run(run())
+
+
+def use_pandas():
+    import pandas
+    import sqlalchemy
+
+    engine = sqlalchemy.create_engine("postgresql+psycopg://")
+    frame = pandas.read_sql_table("Lines", engine)
+    show("table", frame.to_csv())
+    frame["sold"] = pandas.Timestamp("2025-06-01 12:00", tz="UTC")
+    for if_exists in ["fail", "append", "replace", "append"]:
+        frame.to_sql("copied", engine, index=False, if_exists=if_exists)
+        show(if_exists, pandas.read_sql_table("copied", engine).to_csv())
+
+
+def use_ibis():
+    import ibis
+
+    connection = ibis.postgres.connect(port=int(os.environ["PGPORT"]))
+    show("database", [connection.current_catalog, connection.current_database])
+    show("tables", sorted(connection.list_tables()))
+    for name in NAMES:
+        show(name, connection.table(name).schema())
+    customers, prices = connection.table("customers"), connection.table("prices")
+    joined = customers.join(prices, customers.id == prices.item)
+    show("rows", joined.group_by("name").aggregate(total=joined.price.sum()).order_by("name").to_pyarrow().to_pylist())
+
+
+def use_adbc():
+    from adbc_driver_postgresql import dbapi
+
+    with dbapi.connect("postgresql://") as connection, connection.cursor() as cursor:
+        show("objects", connection.adbc_get_objects(catalog_filter="vltava", db_schema_filter="public").read_all().to_pylist())
+        for name in NAMES:
+            show(name, connection.adbc_get_table_schema(name))
+        cursor.execute('SELECT * FROM "Lines"')
+        show("rows", cursor.fetch_arrow_table())
+        cursor.execute("SELECT name, tags, active, joined FROM customers WHERE id = $1", [2])
+        show("parameter", cursor.fetch_arrow_table())
+
+
+def use_odbc():
+    import pyodbc
+
+    options = {"Servername": "HOST", "Port": "PORT", "Database": "DATABASE", "UID": "USER", "PWD": "PASSWORD", "SSLmode": "SSLMODE"}
+    options = {option: os.environ[f"PG{name}"] for option, name in options.items()}
+    with pyodbc.connect(Driver="PostgreSQL Unicode", **options) as connection:
+        cursor = connection.cursor()
+        show("tables", cursor.tables(schema="public").fetchall())
+        for name in NAMES:
+            # The driver appends columns of its own, with OIDs.
+            show(f"columns of {name}", [row[:18] for row in cursor.columns(name)])
+            for part in ["primaryKeys", "foreignKeys", "statistics"]:
+                show(f"{part} of {name}", getattr(cursor, part)(name).fetchall())
+        cursor.execute('INSERT INTO "Lines" VALUES (?, ?, ?, ?, NULL)', "Brno", 2, 1, 7)
+        connection.commit()
+        show("rows", cursor.execute('SELECT * FROM "Lines" WHERE "Item" = ? ORDER BY "order"', 1).fetchall())
+        show("types", [column[:2] for column in cursor.description])
 
 
 globals()[f"use_{sys.argv[1]}"]()

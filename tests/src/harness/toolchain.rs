@@ -40,6 +40,15 @@ pub fn browser() -> Tested<(&'static str, PathBuf)> {
 
 /// A Python interpreter with the `requirements.txt` of this directory in `tests/clients`.
 pub fn python_with(clients: &str) -> Tested<PathBuf> {
+    pip_install(clients, &[])
+}
+
+/// The program `dbt`. `tests/clients/dbt/requirements.txt` lists its dependencies, and says why.
+pub fn dbt() -> Tested<PathBuf> {
+    Ok(pip_install("dbt", &["--no-deps"])?.with_file_name("dbt"))
+}
+
+fn pip_install(clients: &str, options: &[&str]) -> Tested<PathBuf> {
     let requirements = paths::tests_crate().join("clients").join(clients).join("requirements.txt");
     let root = paths::target()?.join("test-tools").join(clients);
     let interpreter = root.join("bin/python");
@@ -50,7 +59,7 @@ pub fn python_with(clients: &str) -> Tested<PathBuf> {
         let mut pip = Command::new(&interpreter);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
         // The clients run with `-B`, so each start would compile any module that pip has not compiled.
-        pip.args(["--compile", "-r"]);
+        pip.args(options).args(["--compile", "-r"]);
         process::succeed(pip.arg(&requirements), b"", INSTALL_DEADLINE)?;
         Ok(())
     })?;
@@ -173,8 +182,13 @@ fn go_build(
 
 /// A directory with the packages of `tests/clients/node/package.json` and the programs next to it.
 pub fn node() -> Tested<PathBuf> {
-    let project = paths::tests_crate().join("clients/node");
-    let root = paths::target()?.join("test-tools/node");
+    node_with("node")
+}
+
+/// The same for this directory in `tests/clients`.
+pub fn node_with(clients: &str) -> Tested<PathBuf> {
+    let project = paths::tests_crate().join("clients").join(clients);
+    let root = paths::target()?.join("test-tools").join(clients);
     let mut sources = files(&project, "js")?;
     sources.push(project.join("package.json"));
     once(&root, &sources, || {

@@ -19,21 +19,30 @@ const RELATIONS: &str = include_str!("../../../../streams/sql/src/pg_catalog/rel
 type Tool = fn(&Login) -> Tested<String>;
 
 pub(super) fn add(suite: &mut Suite) {
-    let tools: [(&str, Need, Tool); 6] = [
-        ("psql", PSQL, run_psql),
-        ("jdbc", Need::JAVA, |login| {
+    const ODBC: Need = Need::Program("odbcinst", "odbc-postgresql");
+    let tools: [(&str, &[Need], Tool); 14] = [
+        ("psql", &[], run_psql),
+        ("jdbc", &[Need::JAVA], |login| {
             output(login, &mut toolchain::java()?.command("JdbcCatalog"), "")
         }),
-        ("sqlalchemy", Need::Python, |login| run_python(login, "python", "sqlalchemy")),
-        ("django", Need::Python, |login| run_python(login, "catalog", "django")),
-        ("pgcli", Need::Python, |login| run_python(login, "catalog", "pgcli")),
-        ("asyncpg", Need::Python, |login| run_python(login, "python", "asyncpg")),
+        ("sqlalchemy", &[Need::Python], |login| run_python(login, "python", "sqlalchemy")),
+        ("asyncpg", &[Need::Python], |login| run_python(login, "python", "asyncpg")),
+        ("pandas", &[Need::Python], |login| run_python(login, "python", "pandas")),
+        ("django", &[Need::Python], |login| run_python(login, "catalog", "django")),
+        ("pgcli", &[Need::Python], |login| run_python(login, "catalog", "pgcli")),
+        ("ibis", &[Need::Python], |login| run_python(login, "catalog", "ibis")),
+        ("adbc", &[Need::Python], |login| run_python(login, "catalog", "adbc")),
+        ("odbc", &[Need::Python, ODBC], |login| run_python(login, "catalog", "odbc")),
+        ("knex", &[Need::Node], |login| run_node(login, "knex")),
+        ("sequelize", &[Need::Node], |login| run_node(login, "sequelize")),
+        ("typeorm", &[Need::Node], |login| run_node(login, "typeorm")),
+        ("postgres_js", &[Need::Node], |login| run_node(login, "postgres_js")),
     ];
-    for (name, need, tool) in tools {
+    for (name, needs, tool) in tools {
         suite
             .add_case(schema_equals_postgresql, name, move |test| test(tool))
-            .needs(&[Kind::Postgres.need(), PSQL, need])
-            .extended_if(["django", "pgcli", "asyncpg"].contains(&name))
+            .needs(&[&[Kind::Postgres.need(), PSQL][..], needs].concat())
+            .extended_if(!["psql", "jdbc", "sqlalchemy"].contains(&name))
             .takes(4, 90);
     }
     suite.add(hidden_topics_stay_hidden).takes(2, 30);
@@ -68,7 +77,7 @@ fn schema_equals_postgresql(tool: Tool) -> Tested {
 }
 
 /// A materialized view needs a permission on its group too.
-fn allow_all(broker: &Broker, user: &str) -> Tested {
+pub(super) fn allow_all(broker: &Broker, user: &str) -> Tested {
     let mut rules = Rules::of(broker, user)?;
     rules.allow(TOPIC, ALL)?;
     rules.allow(GROUP, ALL)
@@ -88,6 +97,11 @@ fn run_python(login: &Login, clients: &str, tool: &str) -> Tested<String> {
         Command::new(toolchain::python_with(clients)?).arg("-B").arg(program).arg(tool),
         "",
     )
+}
+
+fn run_node(login: &Login, tool: &str) -> Tested<String> {
+    let program = toolchain::node_with("orms")?.join("catalog.js");
+    output(login, Command::new("node").arg(program).arg(tool), "")
 }
 
 fn run_psql(login: &Login) -> Tested<String> {

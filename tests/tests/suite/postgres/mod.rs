@@ -2,6 +2,7 @@
 
 mod catalog;
 mod copy;
+mod dbt;
 mod dialects;
 mod drivers;
 mod fresh;
@@ -22,6 +23,7 @@ use vltava_tests::harness::{Broker, Need, Suite, Tested, process};
 pub(super) fn add(suite: &mut Suite) {
     catalog::add(suite);
     copy::add(suite);
+    dbt::add(suite);
     dialects::add(suite);
     drivers::add(suite);
     fresh::add(suite);
