@@ -65,6 +65,13 @@ const HINTS: &[(&str, &str, &str)] = &[
         "such DESCRIBE",
         "write DESCRIBE and the topic alone",
     ),
+    (
+        "explain analyze|explain analyse|explain verbose|explain ( analyze|explain ( verbose|\
+         explain ( format|explain ( costs|explain ( buffers|explain ( settings|explain ( timing|\
+         explain ( summary|explain ( wal",
+        "EXPLAIN with options",
+        "write EXPLAIN alone, which shows the plan and does not run it",
+    ),
     ("merge into", "MERGE", "INSERT replaces the row that has the same primary key"),
     ("listen|notify", "LISTEN or NOTIFY", "a cursor for a query with EMIT CHANGES follows a topic"),
     ("prepare|execute", "PREPARE or EXECUTE", "let the driver prepare the statement"),

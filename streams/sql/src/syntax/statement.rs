@@ -38,6 +38,7 @@ impl Cursor<'_> {
         if matches!(self.peek(2), Token::Word(_)) {
             self.reject_lacking(&["DESCRIBE"])?;
         }
+        self.reject_lacking(&["EXPLAIN"])?;
         if self.eat("DROP PIPELINE") {
             let if_exists = self.eat("IF EXISTS");
             Ok(Statement::DropPipeline { name: self.dotted_name()?, if_exists })
