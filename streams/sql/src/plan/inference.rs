@@ -21,7 +21,7 @@ use crate::pg_catalog::functions;
 use crate::value::{Decimal, Value, with_arena};
 
 pub(crate) use casts::is_assignable;
-pub(super) use casts::{cast, no_common_type, no_operator, no_order};
+pub(super) use casts::{cast, no_common_type, no_nesting, no_operator, no_order};
 
 /// The functions with one result type that [`fixed_type`] lacks, or for which PostgreSQL has another one.
 #[rustfmt::skip]

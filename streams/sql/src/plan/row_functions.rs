@@ -143,6 +143,7 @@ impl Names<'_, '_> {
     /// Any other function has one row.
     fn columns_of(&mut self, name: &Name, args: &[Expr]) -> Result<Vec<Elements>, SqlError> {
         let Name { text, span } = name;
+        self.row_call = Some(*span);
         let Some((_, counts, columns)) = table::find(text) else {
             let call = Expr::call(text, *span, args.to_vec());
             self.program(&call)?;

@@ -45,6 +45,8 @@ pub(super) struct Names<'s, 'a> {
     pub(super) windows: Vec<(Span, Slot)>,
     /// The results of the functions that return rows.
     pub(super) row_results: Vec<RowResult>,
+    /// The place of the last such function. An array with this place lists its rows, which may be arrays.
+    pub(super) row_call: Option<Span>,
     /// In `QUALIFY`: the columns of the `SELECT`.
     pub(super) aliases: BTreeMap<String, (Program, Shape)>,
     /// In a pattern: its variables, with which a path can start.
@@ -65,6 +67,7 @@ impl<'s, 'a> Names<'s, 'a> {
             computed,
             windows,
             row_results: Vec::new(),
+            row_call: None,
             aliases,
             variables,
             declaration: None,

@@ -293,6 +293,14 @@ impl Names<'_, '_> {
         if !self.binder.rules.has_typed_values {
             return Typing::untyped(expr);
         }
+        if let ExprKind::Array(items) = &expr.kind
+            && self.row_call != Some(expr.span)
+            && items
+                .iter()
+                .any(|it| matches!(self.certain_shape(it).scalar(), Some(ColumnType::Array(_))))
+        {
+            return Err(no_nesting(expr.span));
+        }
         let typing = self.infer(Basis::Certain).typing(expr)?;
         let is_arithmetic = matches!(expr.kind, ExprKind::Binary(..) | ExprKind::Call(_));
         let change = match (typing.operation, typing.result) {

@@ -225,6 +225,10 @@ impl Inference<'_> {
                 self.compare(vec![left, right], operator, span)?;
             }
             Add | Subtract | Multiply | Divide | Remainder | Power => {
+                if operator == Add {
+                    check_added_to_date(left, right)?;
+                    check_added_to_date(right, left)?;
+                }
                 let mut types = arithmetic_operands(left, operator, right);
                 if arithmetic(types[0], operator, types[1]).is_none() {
                     return Err(no_operator(span, operator, types));
@@ -304,6 +308,7 @@ impl Inference<'_> {
         }
         match (name, &mut *all) {
             ("greatest" | "least", all) if all.iter().any(is_array) => return Err(no_order(span)),
+            ("array_agg", [value]) if is_array(value) => return Err(no_nesting(span)),
             ("coalesce" | "greatest" | "least", all) => unify(all.iter_mut().collect(), name)?,
             ("nullif", [value, other]) => self.compare(vec![value, other], Equal, span)?,
             ("mod", all) => self.binary_operands(all, Remainder, span)?,
@@ -411,6 +416,16 @@ impl Operand<'_> {
             _ => Ok(()),
         }
     }
+}
+
+/// As in PostgreSQL, a text in quotes cannot be added to a date. It could be an integer or an interval.
+fn check_added_to_date(date: &Operand<'_>, added: &Operand<'_>) -> Checked {
+    if date.ty() != Some(Date) || !matches!(added.expr.kind, ExprKind::Text(_)) {
+        return Ok(());
+    }
+    let message = "a value that is added to a date needs a type";
+    let help = "write INTERVAL '1 day', or a number of days without quotes";
+    Err(SqlError::new(added.expr.span, message, help).with_state(SqlState::AmbiguousFunction))
 }
 
 /// The type from which an operand is cast, as a cast to it.
@@ -535,6 +550,13 @@ pub(in crate::plan) fn no_common_type(
         _ => "cast the values to one type, such as text",
     };
     SqlError::new(span, message, help).with_state(SqlState::DatatypeMismatch)
+}
+
+/// PostgreSQL would give an array with two dimensions. Here, it would be JSON.
+pub(in crate::plan) fn no_nesting(span: Span) -> SqlError {
+    let help = "write to_jsonb(…) around the inner arrays, which gives an array of JSON";
+    SqlError::new(span, "an array cannot contain arrays", help)
+        .with_state(SqlState::FeatureNotSupported)
 }
 
 /// PostgreSQL sorts arrays by their elements. Here, they would be sorted by their text.

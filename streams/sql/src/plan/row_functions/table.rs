@@ -48,14 +48,15 @@ static FUNCTIONS: &[RowFunction] = &[
         Ok(vec![Elements::of("x", &args[0]), positions])
     }),
     ("jsonb_array_elements json_array_elements", 1..=1, |_, args| {
-        Ok(vec![Elements::of_json("value", &args[0], |array, _| Ok(array), Jsonb)])
+        Ok(vec![Elements::of_json("value", &args[0], without_nulls, Jsonb)])
     }),
     ("jsonb_array_elements_text json_array_elements_text", 1..=1, |_, args| {
         Ok(vec![Elements::of_json("value", &args[0], texts, Text)])
     }),
     ("jsonb_each json_each", 1..=1, |_, args| {
         let keys = Elements::of_json("key", &args[0], keys, Text);
-        Ok(vec![keys, Elements::of_json("value", &args[0], values, Jsonb)])
+        let list: List = |object, arena| without_nulls(values(object, arena)?, arena);
+        Ok(vec![keys, Elements::of_json("value", &args[0], list, Jsonb)])
     }),
     ("jsonb_each_text json_each_text", 1..=1, |_, args| {
         let keys = Elements::of_json("key", &args[0], keys, Text);
@@ -182,6 +183,19 @@ fn array_of<'a>(
     }
     out.push(']');
     out.finish().map(Value::Json)
+}
+
+/// PostgreSQL gives JSON's `null` as a value that is not NULL. No column can have such a value here.
+fn without_nulls<'a>(array: Value<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
+    for member in array.members('[', arena)? {
+        if member?.json == "null" {
+            return Err(Failure::new(
+                "it is not supported to return JSON's null as a value; to get NULL instead, use unnest, \
+                 jsonb_array_elements_text or jsonb_each_text",
+            ));
+        }
+    }
+    Ok(array)
 }
 
 fn texts<'a>(array: Value<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {

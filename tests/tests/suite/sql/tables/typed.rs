@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Map, Value};
 use vltava_sql::ast::Statement;
-use vltava_sql::{ColumnType, DIALECT, Declaration, Plan, parse};
+use vltava_sql::{DIALECT, Declaration, Plan, parse};
 use vltava_tests::harness::{Broker, BrokerOptions, Tested, rounds, seed};
 
 use super::log::Log;
@@ -222,7 +222,7 @@ pub(super) fn read(client: &mut Client, text: &str, decoder: Option<&mut Client>
 }
 
 /// Runs a pipeline while other rows are replaced by those of the tables. PostgreSQL reads its records as
-/// the types that the plan has promised.
+/// the types that the plan has declared.
 fn as_pipeline(
     text: &str,
     tables: &[Vec<Row>],
@@ -259,9 +259,8 @@ fn as_pipeline(
         let failed = pipeline.check_that_no_row_fails().unwrap_err().to_string();
         return Err(outcome(oracle, text, None).err().unwrap_or(failed));
     }
-    let types = plan.column_types().iter().map(|ty| ty.map_or("uncertain", ColumnType::name));
-    let columns: Vec<_> =
-        plan.columns.iter().zip(types).map(|(name, ty)| format!("\"{name}\" {ty}")).collect();
+    let table = plan.declaration().ok_or("the result has no declaration")?;
+    let columns: Vec<_> = table.columns().map(|(name, ty)| format!("\"{name}\" {ty}")).collect();
     let comment = if text.contains(ANY_SPELLING) { ANY_SPELLING } else { "" };
     let query = format!(
         "SELECT * {comment} FROM jsonb_to_recordset($json$[{}]$json$) AS r ({})",
