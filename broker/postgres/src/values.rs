@@ -28,10 +28,8 @@ mod tests;
 const EPOCH_DAYS: i64 = calendar::days(2000, 1, 1);
 /// The first byte of a binary `jsonb`.
 const JSONB_VERSION: u8 = 1;
-/// The OIDs of types that only the catalog has.
+/// The OID of the type `name`, which only the catalog has.
 const NAME: u32 = 19;
-const NAME_ARRAY: u32 = 1003;
-const INT2VECTOR: u32 = 22;
 
 /// Checks the formats for `count` values.
 pub(crate) fn check_formats(formats: &[i16], count: usize) -> Result<(), SqlError> {
@@ -64,12 +62,7 @@ pub(crate) fn row_description(columns: &[Column], formats: &[i16]) -> RowDescrip
         // The name may come from a record, and a zero byte would end it.
         let (name, format) =
             (column.name.replace('\0', "\u{fffd}"), i16::from(is_binary(formats, index)));
-        let oid = match column.modifier {
-            Modifier::Vector => INT2VECTOR,
-            Modifier::Names => NAME_ARRAY,
-            _ => column.ty.oid(),
-        };
-        FieldDescription::new(name, 0, 0, oid, size, column.modifier.number(), format)
+        FieldDescription::new(name, 0, 0, column.type_oid(), size, column.modifier.number(), format)
     });
     RowDescription::new(fields.collect())
 }

@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use vltava_access::Access;
+use vltava_base::resources::Use;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
 use vltava_sql::write::Record;
 use vltava_sql::{
-    Catalog, DatabaseTable, Declaration, Plan, Sample, Shape, SqlError, StatementOrigin, TopicInfo,
-    TopicSize, View, ViewDefinition,
+    Catalog, DatabaseTable, Declaration, Plan, Reserved, Sample, Shape, Span, SqlError, SqlState,
+    StatementOrigin, TopicInfo, TopicSize, View, ViewDefinition,
 };
 use vltava_statements::{Samples, SqlCatalog};
 use vltava_streams::log_access::schemas::Registered;
@@ -25,6 +27,7 @@ const BYTES_MAX: usize = 32 << 20;
 /// The topics of the cluster, with those of a dry run in front of them. Each of these has one partition.
 pub(super) struct Topics {
     pub(super) cluster: SqlCatalog,
+    access: Access,
     results: BTreeMap<String, Results>,
     bytes: usize,
     /// The declarations of a dry run, by their topics.
@@ -41,6 +44,8 @@ pub(super) struct Topics {
     /// The same for the types of their fields.
     pub(super) wanted_shapes: RefCell<BTreeSet<String>>,
     pub(super) shapes: BTreeMap<String, Shape>,
+    /// It covers the shapes, if there are many.
+    pub(super) shape_memory: Vec<Reserved>,
     /// Whether the types in records count. They do not for the columns of a view.
     pub(super) has_shapes: bool,
     /// Those of the client's connection.
@@ -58,12 +63,14 @@ struct Results {
 }
 
 impl Topics {
-    pub(super) fn new(cluster: SqlCatalog) -> Self {
+    pub(super) fn new(cluster: SqlCatalog, access: Access) -> Self {
         let (results, tables, wanted, samples, wanted_shapes, shapes, settings) =
             Default::default();
         Self {
             dialect: cluster.origin().dialect,
             cluster,
+            access,
+            shape_memory: Vec::new(),
             results,
             bytes: 0,
             views: BTreeMap::new(),
@@ -184,6 +191,27 @@ impl Catalog for Topics {
 
     fn may_read(&self, topic: &str) -> bool {
         self.cluster.may_read(topic)
+    }
+
+    fn may_write(&self, topic: &str) -> bool {
+        self.cluster.may_write(topic)
+    }
+
+    /// While queries hold their whole pool, that of sessions lets a tool still connect. A listing gets a third
+    /// of what its user may have of either pool, so that its query can still start.
+    fn reserve(&self, bytes: usize) -> Result<Reserved, SqlError> {
+        for of in [Use::Queries, Use::SqlSessions] {
+            let pool = self.access.memory(of);
+            if bytes <= of.limits(pool.total()).per_user / 3
+                && let Ok(reservation) = pool.try_reserve(bytes)
+            {
+                return Ok(Box::new(reservation));
+            }
+        }
+        let message =
+            format!("the catalog needs {bytes} bytes of memory, and this user has less left");
+        let help = "end other queries, select fewer tables, or raise memory.bytes";
+        Err(SqlError::new(Span::default(), message, help).with_state(SqlState::OutOfMemory))
     }
 
     fn topic_names(&self) -> Vec<String> {

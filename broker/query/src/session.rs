@@ -108,7 +108,7 @@ pub(super) struct Session {
     /// The place of the query that is sending rows, and the bytes that it uses meanwhile.
     pub(super) sending: Option<(Arc<QueryPlace>, usize)>,
     /// The topics that it has read.
-    topics: Vec<String>,
+    pub(super) topics: Vec<String>,
     /// The secrets that its latest query uses.
     pub(super) secrets: Vec<String>,
     /// The schemas of which it has warned.

@@ -81,13 +81,14 @@ pub(super) fn run(session: &mut Session, request: &Request) -> Result<Line, Stop
 
 impl<'a> Runner<'a> {
     fn new(session: &'a mut Session, request: &'a Request) -> Self {
-        let topics = Topics::new(session.sql().sql_catalog());
+        let topics = Topics::new(session.sql().sql_catalog(), session.access().clone());
         Self { topics, session, request, execution: None, tolerance: Tolerance::default() }
     }
 
     /// Returns a line if the response ends with it.
     fn run(&mut self, index: usize, statement: &Statement) -> Result<Option<Line>, Stop> {
         self.topics.shapes.clear();
+        self.topics.shape_memory.clear();
         self.select_dialect(statement)?;
         match statement {
             Statement::Select { query, emit_changes } => self.select(query, *emit_changes),
@@ -186,11 +187,9 @@ impl<'a> Runner<'a> {
             if wanted.is_empty() && wanted_shapes.is_empty() {
                 return Ok(bound);
             }
-            wanted_shapes.iter().try_for_each(|topic| self.sample_shape(topic))?;
-            for topic in wanted {
-                self.sample(&topic)?;
-                sampled.insert(topic);
-            }
+            drop(bound);
+            self.sample_all(&wanted, &wanted_shapes)?;
+            sampled.extend(wanted);
         }
     }
 
@@ -199,13 +198,13 @@ impl<'a> Runner<'a> {
     }
 
     /// Reads the names in the newest records of a topic, if the caller may see them.
-    fn sample(&mut self, topic: &str) -> Result<(), Stop> {
+    fn sample(&mut self, topic: &str, records: u64) -> Result<(), Stop> {
         let table = self.topics.declaration(topic).ok().flatten();
         let mut sampler = Sampler::new(table.is_some_and(|it| it.has_envelope()));
         sampler.memory = self.session.access().batch_memory();
         let _place = self.session.admit_sample()?;
-        if let Some(records) = self.topics.records(topic)? {
-            self.session.work_long(|| sampler.push(Offset::ZERO, &records))??;
+        if let Some(batch) = self.topics.records(topic)? {
+            self.session.work_long(|| sampler.push(Offset::ZERO, &batch))??;
         } else {
             match self.session.begin_reading(topic, Span::default()) {
                 Err(Stop::Failed(SqlError { message, .. })) => {
@@ -214,7 +213,7 @@ impl<'a> Runner<'a> {
                 }
                 begun => begun?,
             }
-            let mut cursor = Cursor::open(self.session, topic, Some(DESCRIBED_RECORDS))?;
+            let mut cursor = Cursor::open(self.session, topic, Some(records))?;
             for partition in 0..cursor.partitions() {
                 while let Some(batches) = cursor.next(self.session, partition)? {
                     self.session.work_long(|| sampler.push(batches.from, &batches.bytes))??;
@@ -363,7 +362,7 @@ impl<'a> Runner<'a> {
             self.topics.report_missing(&topic.text);
             return Err(missing("topic", topic, "SHOW TOPICS"));
         }
-        let (describer, is_sample) = self.examine(topic, table.as_ref())?;
+        let (describer, is_sample) = self.examine(topic, table.as_ref(), DESCRIBED_RECORDS)?;
         let subject = format!("{}-value", topic.text);
         let mut found = describer.finish();
         let failed = |reason| SqlError::new(topic.span, reason, "try again");
@@ -402,6 +401,7 @@ impl<'a> Runner<'a> {
         &mut self,
         topic: &Name,
         table: Option<&Declaration>,
+        last: u64,
     ) -> Result<(Describer, bool), Stop> {
         let _place = self.session.admit_sample()?;
         let mut describer = table.map_or_default(Describer::of_table);
@@ -412,7 +412,7 @@ impl<'a> Runner<'a> {
             self.session.work_long(|| describer.push(Offset::ZERO, &records))??;
         } else {
             self.session.begin_reading(&topic.text, topic.span)?;
-            let last = self.request.last.unwrap_or(DESCRIBED_RECORDS);
+            let last = self.request.last.unwrap_or(last);
             let mut cursor = Cursor::open(self.session, &topic.text, Some(last))?;
             for partition in 0..cursor.partitions() {
                 while let Some(batches) = cursor.next(self.session, partition)? {

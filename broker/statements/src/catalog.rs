@@ -1,13 +1,13 @@
 //! The catalog that resolves the names in a SQL statement: topics, schemas and secrets.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use vltava_access::Access;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::topic::{INDEX_COLUMNS, ROWS, ROWS_TABLE, TABLE};
-use vltava_metadata::image::TopicImage;
+use vltava_metadata::image::{MetadataImage, TopicImage};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Sampled, Statement};
 use vltava_metadata::views::ViewCopy;
@@ -55,6 +55,30 @@ pub struct SqlCatalog {
     sizes: Sizes,
     /// Those of a stored statement, or of the one that a new statement continues.
     choices: Option<Choices>,
+    aliases: Arc<Mutex<Aliases>>,
+}
+
+/// The topics that are declared with another name than their own. Without this, a listing of all columns
+/// would search all topics for each one.
+#[derive(Debug, Default)]
+struct Aliases {
+    /// The image that it was made from.
+    image: Weak<MetadataImage>,
+    /// The topics for each such name.
+    topics: BTreeMap<String, Vec<String>>,
+}
+
+impl Aliases {
+    fn of(image: &Arc<MetadataImage>) -> Self {
+        let mut topics: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for topic in image.topics() {
+            let declared = topic.config.get(TABLE).and_then(|it| Declaration::name_in(it));
+            if let Some(name) = declared.filter(|name| *name != topic.name.as_str()) {
+                topics.entry(name.to_owned()).or_default().push(topic.name.to_string());
+            }
+        }
+        Self { image: Arc::downgrade(image), topics }
+    }
 }
 
 /// The state of the lookup of a subject in the schema registry.
@@ -84,6 +108,7 @@ impl SqlAccess<'_> {
             dialect: self.dialect(),
             sizes: Sizes::default(),
             choices: None,
+            aliases: Arc::default(),
         }
     }
 
@@ -94,14 +119,7 @@ impl SqlAccess<'_> {
 
     /// The visible topics that a name in SQL can mean: the one with that name, and those declared with it.
     pub(super) fn topics_called(self, name: &str) -> Vec<Arc<TopicImage>> {
-        let image = self.node().metadata.image();
-        let metadata = self.metadata();
-        let called = image.topics().filter(|topic| {
-            let declared = topic.config.get(TABLE).and_then(|it| Declaration::name_in(it));
-            (declared == Some(name) || topic.name.as_str() == name)
-                && metadata.visible_topic(&topic.name).is_some_and(|it| !it.kind().is_internal())
-        });
-        called.cloned().collect()
+        self.sql_catalog().topics_called(name)
     }
 }
 
@@ -138,6 +156,10 @@ impl Catalog for SqlCatalog {
         self.access.metadata().may(Operation::Read, Resource::Topic(topic.into()))
     }
 
+    fn may_write(&self, topic: &str) -> bool {
+        self.access.metadata().may(Operation::Write, Resource::Topic(topic.into()))
+    }
+
     fn topic_names(&self) -> Vec<String> {
         let metadata = self.access.metadata();
         let topics = metadata.topics(Operation::Describe).filter(|it| !it.kind().is_internal());
@@ -166,7 +188,7 @@ impl Catalog for SqlCatalog {
         if self.is_stored {
             return self.tables.get(name).map(parse).transpose();
         }
-        let topics = SqlAccess(&self.access).topics_called(name);
+        let topics = self.topics_called(name);
         if let [one, other, ..] = &topics[..] {
             return Err(format!(
                 "{name} means both the topic {} and the topic {}",
@@ -238,6 +260,21 @@ impl Catalog for SqlCatalog {
 }
 
 impl SqlCatalog {
+    /// See [`SqlAccess::topics_called`].
+    fn topics_called(&self, name: &str) -> Vec<Arc<TopicImage>> {
+        let image = self.access.unchecked_node().metadata.image();
+        let mut aliases = self.aliases.lock();
+        if !std::ptr::eq(aliases.image.as_ptr(), Arc::as_ptr(&image)) {
+            *aliases = Aliases::of(&image);
+        }
+        let metadata = self.access.metadata();
+        let names =
+            aliases.topics.get(name).into_iter().flatten().map(String::as_str).chain([name]);
+        let visible = names
+            .filter(|it| metadata.visible_topic(it).is_some_and(|it| !it.kind().is_internal()));
+        visible.filter_map(|it| image.topic(it)).cloned().collect()
+    }
+
     fn version(&self) -> ClusterVersion {
         self.version.unwrap_or_else(|| self.access.unchecked_node().controller.image().version)
     }
@@ -294,6 +331,7 @@ impl SqlCatalog {
             dialect: statement.dialect,
             sizes: Sizes::default(),
             choices: Some(choices_of(&statement.uses)),
+            aliases: Arc::default(),
         })
     }
 

@@ -22,6 +22,9 @@ pub const DIALECT: u16 = 3;
 /// The start of the error of a [`Catalog`] for a secret that the author may not use.
 pub const SECRET_DENIED: &str = "not authorized";
 
+/// Memory that stays [reserved](Catalog::reserve) until this is dropped.
+pub type Reserved = Box<dyn Send + Sync>;
+
 /// The part of a cluster that the author of a statement may see. The defaults describe a cluster that has
 /// only topics, and grant no permission.
 pub trait Catalog {
@@ -44,6 +47,17 @@ pub trait Catalog {
     /// Whether the author may read the records of a visible topic, and so may list its columns.
     fn may_read(&self, _topic: &str) -> bool {
         false
+    }
+
+    /// Whether the author may write to a visible topic.
+    fn may_write(&self, _topic: &str) -> bool {
+        false
+    }
+
+    /// Charges the author for the memory of a listing of the cluster. It never waits, and the error needs no
+    /// position.
+    fn reserve(&self, _bytes: usize) -> Result<Reserved, SqlError> {
+        Ok(Box::new(()))
     }
 
     /// The names of all visible topics, for suggestions.

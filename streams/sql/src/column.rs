@@ -9,6 +9,10 @@ use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Cast, CastType};
 use crate::value::{OwnedValue, Value, with_arena};
 
+const INT2VECTOR_OID: u32 = 22;
+const NAME_ARRAY_OID: u32 = 1003;
+const VARCHAR_OID: u32 = 1043;
+
 /// A type of PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are SQL's")]
@@ -281,6 +285,18 @@ impl Shape {
         fields.iter().find(|it| it.0 == name).map_or(Self::Unknown, |it| it.1.clone())
     }
 
+    /// An estimate of its memory, in bytes.
+    pub fn bytes(&self) -> usize {
+        let parts = match self {
+            Self::Collection(element) => element.bytes(),
+            Self::Object { fields, .. } => {
+                fields.iter().map(|(name, it)| size_of::<String>() + name.len() + it.bytes()).sum()
+            }
+            _ => 0,
+        };
+        size_of::<Self>() + parts
+    }
+
     /// The shape of the values of both.
     pub(crate) fn unite(self, other: Self) -> Self {
         let open =
@@ -307,15 +323,15 @@ pub struct Column {
 }
 
 /// What a client learns of a column in addition to its type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are SQL's")]
 pub enum Modifier {
+    #[default]
     None,
     /// Of a `numeric(precision, scale)`.
-    Digits {
-        precision: u32,
-        scale: u32,
-    },
+    Digits { precision: u32, scale: u32 },
+    /// The text is a `varchar`, with its greatest length if it has one.
+    Varying(Option<u32>),
     /// The array is an `int2vector` of the catalog.
     Vector,
     /// The array is a `name[]` of the catalog.
@@ -323,11 +339,31 @@ pub enum Modifier {
 }
 
 impl Modifier {
-    /// The modifier of a type that is written with these arguments.
-    pub(crate) fn of(ty: ColumnType, arguments: &[u32]) -> Self {
-        match (ty, arguments) {
-            (ColumnType::Numeric, &[precision]) => Self::Digits { precision, scale: 0 },
-            (ColumnType::Numeric, &[precision, scale]) => Self::Digits { precision, scale },
+    /// The modifier of a type as it is written.
+    pub(crate) fn of(written: &TypeName) -> Self {
+        match (written.name.text.as_str(), &written.args[..]) {
+            ("decimal" | "numeric" | "dec", &[precision, ref scale @ ..]) => {
+                Self::Digits { precision, scale: scale.first().copied().unwrap_or(0) }
+            }
+            ("varchar" | "character varying", length) => Self::Varying(length.first().copied()),
+            _ => Self::None,
+        }
+    }
+
+    /// Removes it unless it belongs to this type. Only a dialect with typed values has `varchar`.
+    pub(crate) fn fitting(self, ty: ColumnType, has_typed_values: bool) -> Self {
+        match (self, ty, has_typed_values) {
+            (Self::Digits { .. }, ColumnType::Numeric, _)
+            | (Self::Varying(_), ColumnType::Text, true) => self,
+            _ => Self::None,
+        }
+    }
+
+    /// The modifier of a union of columns with both.
+    pub(crate) fn common(self, other: Self) -> Self {
+        match (self, other) {
+            _ if self == other => self,
+            (Self::Varying(_), Self::Varying(_)) => Self::Varying(None),
             _ => Self::None,
         }
     }
@@ -336,7 +372,8 @@ impl Modifier {
     pub fn number(self) -> i32 {
         match self {
             Self::Digits { precision, scale } => ((precision << 16) + scale + 4) as i32,
-            Self::None | Self::Vector | Self::Names => -1,
+            Self::Varying(Some(length)) => length.saturating_add(4).try_into().unwrap_or(i32::MAX),
+            Self::None | Self::Varying(None) | Self::Vector | Self::Names => -1,
         }
     }
 }
@@ -345,6 +382,16 @@ impl Column {
     /// A column that is named like its field.
     pub fn new(name: &str, ty: ColumnType) -> Self {
         Self { name: name.to_owned(), field: name.to_owned(), ty, modifier: Modifier::None }
+    }
+
+    /// The number of its type in PostgreSQL's catalog.
+    pub fn type_oid(&self) -> u32 {
+        match self.modifier {
+            Modifier::Varying(_) => VARCHAR_OID,
+            Modifier::Vector => INT2VECTOR_OID,
+            Modifier::Names => NAME_ARRAY_OID,
+            Modifier::None | Modifier::Digits { .. } => self.ty.oid(),
+        }
     }
 }
 

@@ -111,11 +111,12 @@ pub enum SqlState {
 impl SqlState {
     /// The SQLSTATE of a failing row. Its reason comes from the header of a record, which has no code.
     pub fn of_failure(reason: &str) -> Self {
-        const CAUSES: [(&str, SqlState); 17] = [
+        const CAUSES: [(&str, SqlState); 18] = [
             ("there is no relation", SqlState::UndefinedTable),
             ("there is no type", SqlState::UndefinedObject),
             ("there is no schema", SqlState::UndefinedObject),
             ("there is no setting", SqlState::UndefinedObject),
+            ("there is no privilege", SqlState::InvalidParameterValue),
             ("it is not supported", SqlState::FeatureNotSupported),
             ("division by zero", SqlState::DivisionByZero),
             ("the number is out of range", SqlState::NumericValueOutOfRange),

@@ -56,8 +56,8 @@ mod view;
 pub mod write;
 
 pub use catalog::{
-    Catalog, Choices, DIALECT, DatabaseTable, FIRST_DIALECT, SECOND_DIALECT, SECRET_DENIED, Sample,
-    StatementOrigin, TopicInfo, TopicSize, View, ViewDefinition,
+    Catalog, Choices, DIALECT, DatabaseTable, FIRST_DIALECT, Reserved, SECOND_DIALECT,
+    SECRET_DENIED, Sample, StatementOrigin, TopicInfo, TopicSize, View, ViewDefinition,
 };
 pub use cell::{Cell, read_cells};
 pub use column::{Argument, Column, ColumnType, Modifier, Shape};

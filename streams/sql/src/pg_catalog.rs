@@ -19,7 +19,7 @@ use std::sync::{Arc, LazyLock};
 
 use serde_json::{Map, Value as Json};
 
-use crate::catalog::TopicInfo;
+use crate::catalog::{Reserved, TopicInfo};
 use crate::column::ColumnType;
 use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
@@ -30,6 +30,8 @@ const DATABASE: &str = "vltava";
 /// The schema of all topics.
 const SCHEMA: &str = "public";
 const TOPIC_PREFIX: &str = "__pg_catalog.";
+/// The column that has the OID of its relation. Each relation has it, but `*` omits it.
+pub(crate) const TABLE_OID: &str = "tableoid";
 
 /// These numbers are the same as in PostgreSQL.
 const OWNER_OID: u32 = 10;
@@ -61,6 +63,10 @@ pub(crate) struct Relation {
 pub(crate) enum SpecialType {
     /// `int2vector` or `oidvector`: an array whose subscripts start at 0.
     Vector,
+    /// An array that is cast from a vector. It keeps the subscripts, but has the text of an array.
+    CastVector,
+    /// The result of a cast to this type, such as `regclass`. It is a name, but is compared as an OID.
+    Object(&'static str),
     /// `regproc`: the name of a function, or `-`, which equals 0.
     Function,
     /// `name`, which differs from `text` only in the type of its arrays.
@@ -105,6 +111,8 @@ pub(crate) struct Listing {
     pub(crate) snapshot: Arc<Snapshot>,
     /// For each relation, the positions of the tables whose rows the query may need.
     pub(crate) chosen: BTreeMap<&'static str, Vec<usize>>,
+    /// It covers the columns of those tables.
+    pub(crate) memory: Vec<Reserved>,
 }
 
 impl Relation {
@@ -115,9 +123,11 @@ impl Relation {
     fn new(entry: &str) -> Self {
         let mut words = entry.split_whitespace();
         let name = words.next().expect("the line is not empty");
-        let oid = words.next().and_then(|it| it.parse().ok()).expect("an OID follows the name");
+        let oid: u32 =
+            words.next().and_then(|it| it.parse().ok()).expect("an OID follows the name");
         let mut declaration = Declaration::plain(&format!("{TOPIC_PREFIX}{name}"));
-        let (mut special_columns, mut defaults) = (Vec::new(), Map::new());
+        let mut special_columns = Vec::new();
+        let mut defaults = Map::from_iter([(TABLE_OID.to_owned(), Json::from(oid))]);
         for word in words {
             let (column, written) = word.split_once(':').expect("each column has a type");
             let own = written.trim_end_matches('!');

@@ -41,6 +41,7 @@ mod write;
 
 pub use long_insert::INSERT_BYTES_MAX;
 pub(crate) use long_insert::parse_rows;
+pub(crate) use qualifiers::{as_oid, object_type};
 pub(crate) use query::{query_of, select_all_of};
 pub use tokens::{TEXT_BYTES_MAX, is_complete};
 

@@ -1,6 +1,6 @@
 //! Prepares and executes single statements whose results have a header.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -10,7 +10,7 @@ use vltava_sql::ast::{self, Name, Statement};
 use vltava_sql::response::{Confirmation, Line, Request, Summary};
 use vltava_sql::{Argument, Catalog, Column, ColumnType, Plan, Shape, Signature, Span, SqlState};
 
-use super::{Runner, row};
+use super::{DESCRIBED_RECORDS, Runner, row};
 use crate::lookup::Reusable;
 use crate::query::Delivery;
 use crate::sample_cache::SampleKey;
@@ -18,6 +18,10 @@ use crate::session::{Session, Stop};
 
 /// The column of `EXPLAIN`.
 const PLAN: &str = "QUERY PLAN";
+/// If a statement samples more topics, it divides the records of this many samples among them.
+const FULL_SAMPLES_MAX: usize = 50;
+/// The fewest records that it then reads from each topic.
+const SAMPLED_RECORDS_MIN: u64 = 10;
 
 /// A statement with the types of its parameters and columns. They never change.
 pub struct Prepared {
@@ -202,8 +206,41 @@ impl Runner<'_> {
         self.send_rows(rows.collect(), Summary::default())
     }
 
+    /// Samples the names of the fields in some topics, and their types in others. A listing of all columns can
+    /// need thousands of samples, so those are smaller, and their memory is reserved.
+    pub(super) fn sample_all(
+        &mut self,
+        names: &BTreeSet<String>,
+        shapes: &BTreeSet<String>,
+    ) -> Result<(), Stop> {
+        let count = names.len().max(shapes.len());
+        if count <= FULL_SAMPLES_MAX {
+            shapes.iter().try_for_each(|topic| self.sample_shape(topic, DESCRIBED_RECORDS))?;
+            return names.iter().try_for_each(|topic| self.sample(topic, DESCRIBED_RECORDS));
+        }
+        let records =
+            (DESCRIBED_RECORDS * FULL_SAMPLES_MAX as u64 / count as u64).max(SAMPLED_RECORDS_MIN);
+        self.session.send(&Line::Warning(format!(
+            "the columns of {count} topics come from about {records} of their newest records, so rare \
+             fields may be missing; select fewer tables, or declare their columns"
+        )))?;
+        // Each wait checks the permissions of all topics that are being read, which would take quadratic time.
+        let watched = self.session.topics.len();
+        for topic in shapes {
+            self.sample_shape(topic, records)?;
+            self.session.topics.truncate(watched);
+            let memory = self.topics.reserve(self.topics.shapes[topic].bytes())?;
+            self.topics.shape_memory.push(memory);
+        }
+        for topic in names {
+            self.sample(topic, records)?;
+            self.session.topics.truncate(watched);
+        }
+        Ok(())
+    }
+
     /// Finds the types in the newest records of a topic. Fails if the caller may not read it.
-    pub(super) fn sample_shape(&mut self, topic: &str) -> Result<(), Stop> {
+    fn sample_shape(&mut self, topic: &str, records: u64) -> Result<(), Stop> {
         self.session.begin_reading(topic, Span::default())?;
         let table = self.topics.declaration(topic).ok().flatten();
         let access = self.session.access();
@@ -219,7 +256,7 @@ impl Runner<'_> {
         } else {
             let name = Name { text: topic.to_owned(), span: Span::default() };
             let examine = |runner: &mut Self| -> Result<(Shape, bool), Stop> {
-                let (describer, is_sample) = runner.examine(&name, table.as_ref())?;
+                let (describer, is_sample) = runner.examine(&name, table.as_ref(), records)?;
                 Ok((runner.session.prepare(|| describer.shape())?, is_sample))
             };
             let is_empty =
@@ -240,7 +277,7 @@ impl Runner<'_> {
                 shape = self.inspect_writer(topic, Plan::written_shape)?.unwrap_or(shape);
             }
             // A small topic is quickly read again, and may have just received its first records.
-            if let Some(key) = key.filter(|_| is_sample) {
+            if let Some(key) = key.filter(|_| is_sample && records == DESCRIBED_RECORDS) {
                 cache.insert(key, shape.clone());
             }
             shape

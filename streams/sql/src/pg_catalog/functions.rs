@@ -5,7 +5,9 @@
 
 use super::identifiers::{folded, quote, split};
 use super::rows::role_names;
-use super::{DATABASE, RELATIONS, Relation, SCHEMA, SCHEMAS, Snapshot, Table, UTF8, types};
+use super::{
+    DATABASE, RELATIONS, Relation, SCHEMA, SCHEMA_OID, SCHEMAS, Snapshot, Table, UTF8, types,
+};
 use crate::ast::{Call, TypeName};
 use crate::column::ColumnType::{self, Array, BigInt, Boolean, Integer, Text};
 use crate::expr::to_bool;
@@ -82,15 +84,25 @@ const FUNCTIONS: &[Function] = &[
         let oid = relation_oid(args.snapshot, args.text(0)?);
         Ok(args.result(oid.and_then(|oid| relation_name(args.snapshot, oid))))
     }),
-    ("has_table_privilege has_any_column_privilege", [2, 3], Boolean, Reads::Tables, |args| {
-        let table = args.table(args.privileged_object("select")?)?;
-        Ok(table.map_or(Value::Null, |it| Value::Bool(it.is_readable)))
-    }),
+    ("has_table_privilege has_any_column_privilege", [2, 3], Boolean, Reads::Tables, table_privilege),
     ("has_schema_privilege", [2, 3], Boolean, Reads::Tables, |args| {
-        args.schema(args.privileged_object("usage")?).map(|_| Value::Bool(true))
+        let is_public = args.schema(args.values.len() - 2)? == SCHEMA_OID;
+        args.has_privilege(&|name| match name {
+            "usage" => Ok(true),
+            "create" if is_public => Err(Failure::new(
+                "it is not supported to ask for CREATE, because that permission depends on the name of \
+                 the table; `vltava acl list` shows it",
+            )),
+            "create" => Ok(false),
+            _ => Err(no_privilege()),
+        })
     }),
     ("has_database_privilege", [2, 3], Boolean, Reads::Tables, |args| {
-        args.privileged_object("connect").map(|_| Value::Bool(true))
+        args.has_privilege(&|name| match name {
+            "connect" => Ok(true),
+            "create" | "temp" | "temporary" => Ok(false),
+            _ => Err(no_privilege()),
+        })
     }),
     ("pg_table_size pg_relation_size pg_total_relation_size", [1, 1], BigInt, Reads::Sizes, |args| {
         Ok(size(args.table(0)?.and_then(|it| it.bytes.get().copied())))
@@ -224,16 +236,22 @@ impl<'s, 'a> Args<'s, 'a> {
         })
     }
 
-    /// Checks the arguments `[user,] object, privilege`, and returns the position of the object.
-    fn privileged_object(self, privilege: &str) -> Result<usize, Failure> {
-        let object = self.values.len() - 2;
-        let is_own = object == 0 || self.snapshot.user() == self.text(0).ok();
-        if is_own && self.text(object + 1)?.trim().eq_ignore_ascii_case(privilege) {
-            return Ok(object);
+    /// For the arguments `[user,] object, privileges`: whether the user has any of these privileges. Nobody
+    /// can pass one on, because there is no `GRANT`.
+    fn has_privilege(self, has: &dyn Fn(&str) -> Result<bool, Failure>) -> Outcome<'a> {
+        if self.values.contains(&Value::Null) {
+            return Ok(Value::Null);
         }
-        Err(Failure::new(format_args!(
-            "it is not supported, except for your own privilege {privilege}"
-        )))
+        if self.values.len() == 3 && self.snapshot.user() != Some(self.text(0)?) {
+            return Err(Failure::new("it is not supported for other users; leave the user out"));
+        }
+        let list = self.text(self.values.len() - 1)?.to_ascii_lowercase();
+        let mut has_any = false;
+        for written in list.split(',').map(str::trim) {
+            let passed_on = written.strip_suffix(" with grant option");
+            has_any |= has(passed_on.unwrap_or(written))? && passed_on.is_none();
+        }
+        Ok(Value::Bool(has_any))
     }
 
     fn result(self, text: Option<String>) -> Value<'a> {
@@ -284,6 +302,26 @@ fn relation_name(snapshot: &Snapshot, oid: u32) -> Option<String> {
     };
     let schema = if Relation::named(&name).is_some() { "public." } else { "" };
     Some(format!("{schema}{}", quote(&name)))
+}
+
+fn no_privilege() -> Failure {
+    Failure::new("there is no privilege with this name for such an object")
+}
+
+/// Everybody may read the relations of the catalog.
+fn table_privilege<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
+    let oid = args.relation(args.values.len() - 2)?;
+    let (is_readable, is_writable) = match args.snapshot.table(oid) {
+        Some(table) => (table.is_readable, table.is_writable),
+        None if relation_name(args.snapshot, oid).is_none() => return Ok(Value::Null),
+        None => (args.snapshot.table_of_key(oid).is_none(), false),
+    };
+    args.has_privilege(&|name| match name {
+        "select" => Ok(is_readable),
+        "insert" | "update" | "delete" | "truncate" => Ok(is_writable),
+        "references" | "trigger" => Ok(false),
+        _ => Err(no_privilege()),
+    })
 }
 
 fn current_setting<'a>(args: Args<'_, 'a>) -> Outcome<'a> {

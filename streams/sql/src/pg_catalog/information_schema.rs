@@ -10,6 +10,8 @@ use crate::column::{Column, ColumnType, Modifier};
 
 /// What PostgreSQL reports as the most bytes of a text.
 const TEXT_BYTES: u32 = 1 << 30;
+/// The most bytes of a character in UTF-8.
+const CHARACTER_BYTES: u32 = 4;
 
 /// The rows of the view with this name.
 pub(super) fn rows_of(name: &str) -> Rows {
@@ -82,8 +84,9 @@ fn columns(_: &Snapshot, table: &Table) -> Vec<Json> {
 
 fn column_row(table: &Table, position: usize, column: &Column) -> Json {
     let ty = column.ty;
-    let (data_type, own_name) = match ty {
-        ColumnType::Array(_) => ("ARRAY", format!("_{}", ty.internal_name())),
+    let (data_type, own_name) = match (ty, column.modifier) {
+        (ColumnType::Array(_), _) => ("ARRAY", format!("_{}", ty.internal_name())),
+        (_, Modifier::Varying(_)) => ("character varying", "varchar".to_owned()),
         _ => (ty.name(), ty.internal_name().to_owned()),
     };
     let (radix, precision, scale) = match (ty, column.modifier) {
@@ -96,6 +99,8 @@ fn column_row(table: &Table, position: usize, column: &Column) -> Json {
         (ColumnType::Double, _) => (Some(2), Some(53), None),
         _ => (None, None, None),
     };
+    let length = if let Modifier::Varying(length) = column.modifier { length } else { None };
+    let bytes = length.map_or(TEXT_BYTES, |length| length.saturating_mul(CHARACTER_BYTES));
     let fraction_digits = match ty {
         ColumnType::Date => Some(0),
         ColumnType::Timestamp | ColumnType::TimestampTz | ColumnType::Interval => Some(6),
@@ -106,7 +111,8 @@ fn column_row(table: &Table, position: usize, column: &Column) -> Json {
         "is_nullable": yes_or_no(!table.is_not_null(&column.name)), "data_type": data_type,
         "column_default": table.default_of(column),
         "udt_catalog": DATABASE, "udt_schema": "pg_catalog", "udt_name": own_name,
-        "character_octet_length": (ty == ColumnType::Text).then_some(TEXT_BYTES),
+        "character_maximum_length": length,
+        "character_octet_length": (ty == ColumnType::Text).then_some(bytes.min(TEXT_BYTES)),
         "numeric_precision_radix": radix, "numeric_precision": precision, "numeric_scale": scale,
         "datetime_precision": fraction_digits, "is_self_referencing": "NO", "is_identity": "NO",
         "identity_cycle": "NO", "is_generated": "NEVER",

@@ -41,6 +41,7 @@ pub(super) fn of(name: &str) -> Rows {
             Rows::per_table(["relid", "relname"], Needs::Nothing, statistics)
         }
         "pg_type" => Rows::Global(|_| types::rows()),
+        "pg_cast" => Rows::Global(|_| types::casts()),
         "pg_database" => Rows::Global(databases),
         "pg_namespace" => Rows::Global(|_| {
             let row = |(oid, name)| json!({ "oid": oid, "nspname": name, "nspowner": OWNER_OID });
@@ -87,9 +88,9 @@ fn classes(_: &Snapshot, table: &Table) -> Vec<Json> {
 
 fn attributes(_: &Snapshot, table: &Table) -> Vec<Json> {
     let row = |oid: u32, position: usize, column: &Column| {
-        let layout = Layout::of(column.ty.oid());
+        let layout = Layout::of(column.type_oid());
         json!({
-            "attrelid": oid, "attnum": position, "attname": column.name, "atttypid": column.ty.oid(),
+            "attrelid": oid, "attnum": position, "attname": column.name, "atttypid": column.type_oid(),
             "atttypmod": column.modifier.number(),
             "attndims": u8::from(matches!(column.ty, ColumnType::Array(_))),
             "attnotnull": oid == table.oid && table.is_not_null(&column.name),
@@ -115,8 +116,10 @@ fn defaults(_: &Snapshot, table: &Table) -> Vec<Json> {
 }
 
 fn index(_: &Snapshot, table: &Table) -> Vec<Json> {
-    let (positions, collations): (Vec<_>, Vec<_>) =
-        table.key_columns().map(|(at, column)| (at, Layout::of(column.ty.oid()).collation)).unzip();
+    let (positions, collations): (Vec<_>, Vec<_>) = table
+        .key_columns()
+        .map(|(at, column)| (at, Layout::of(column.type_oid()).collation))
+        .unzip();
     let zeros = vec![0; positions.len()];
     vec![json!({
         "indexrelid": table.key_oid, "indrelid": table.oid, "indkey": positions,

@@ -6,15 +6,21 @@ use std::sync::{Arc, OnceLock};
 use vltava_protocol::record::partitioner::murmur2;
 
 use super::identifiers::quote;
+use super::types;
 use crate::ast::{ObjectKind, Statement};
-use crate::catalog::{Catalog, ViewDefinition};
+use crate::catalog::{Catalog, Reserved, ViewDefinition};
 use crate::column::{Column, ColumnType, Modifier};
 use crate::declaration::Declaration;
+use crate::error::SqlError;
 use crate::rules::Rules;
 use crate::syntax::parse;
 
 /// Smaller OIDs belong to PostgreSQL's own objects.
 const FIRST_TABLE_OID: u32 = 16_384;
+/// An estimate of the memory of a table in a snapshot and its maps, without its texts.
+const TABLE_BYTES: usize = size_of::<Table>() + 256;
+/// An estimate of how many times as large as its text a parsed declaration is, together with that text.
+const PARSED_FACTOR: usize = 8;
 
 /// All relations and functions of a query use the same snapshot, so they agree with each other.
 #[derive(Default)]
@@ -24,6 +30,8 @@ pub(crate) struct Snapshot {
     by_oid: BTreeMap<u32, usize>,
     by_name: BTreeMap<String, usize>,
     pub(super) settings: Arc<BTreeMap<String, String>>,
+    /// It covers the tables with all that they compute later, except for their columns.
+    _memory: Option<Reserved>,
 }
 
 /// A topic or a plain view that the user may describe.
@@ -36,6 +44,7 @@ pub(crate) struct Table {
     pub(crate) topic: String,
     pub(crate) kind: ObjectKind,
     pub(crate) is_readable: bool,
+    pub(super) is_writable: bool,
     /// The columns of `SELECT *`. They are set only if the query needs them.
     pub(crate) columns: OnceLock<Vec<Column>>,
     /// It is set only if the query needs it.
@@ -49,18 +58,22 @@ pub(crate) struct Table {
 }
 
 impl Snapshot {
-    pub(crate) fn new(catalog: &dyn Catalog) -> Self {
-        let mut snapshot = Self { settings: catalog.settings(), ..Self::default() };
-        for (at, mut table) in tables(catalog).into_iter().enumerate() {
+    /// Fails if the user has no memory for it. The error has no position.
+    pub(crate) fn new(catalog: &dyn Catalog) -> Result<Self, SqlError> {
+        let mut tables = tables(catalog);
+        let (mut by_oid, mut by_name) = (BTreeMap::new(), BTreeMap::new());
+        for (at, table) in tables.iter_mut().enumerate() {
             table.is_readable = catalog.may_read(&table.topic);
-            if table.kind != ObjectKind::Table {
+            if table.kind == ObjectKind::Table {
+                table.is_writable = catalog.may_write(&table.topic);
+            } else {
                 table.definition = catalog.definition(&table.topic);
             }
-            snapshot.by_oid.extend([(table.oid, at), (table.key_oid, at)]);
-            snapshot.by_name.extend([(table.name.clone(), at), (table.topic.clone(), at)]);
-            snapshot.tables.push(table);
+            by_oid.extend([(table.oid, at), (table.key_oid, at)]);
+            by_name.extend([(table.name.clone(), at), (table.topic.clone(), at)]);
         }
-        snapshot
+        let memory = catalog.reserve(tables.iter().map(Table::memory_bytes).sum())?;
+        Ok(Self { tables, by_oid, by_name, settings: catalog.settings(), _memory: Some(memory) })
     }
 
     /// Finds the sizes of the tables that the user may read.
@@ -97,6 +110,16 @@ impl Snapshot {
 }
 
 impl Table {
+    /// Its names and the text of its query each have a second copy.
+    fn memory_bytes(&self) -> usize {
+        let definition = self.definition.as_ref().map_or(0, |it| {
+            it.text.len()
+                + it.inputs.iter().map(|name| size_of::<String>() + name.len()).sum::<usize>()
+        });
+        let texts = self.name.len() + self.topic.len() + definition;
+        TABLE_BYTES + 2 * texts + PARSED_FACTOR * self.declaration_text.len()
+    }
+
     /// `None` if it has no valid declaration, or if the user may not read it.
     pub(super) fn declaration(&self) -> Option<&Declaration> {
         let has_text = self.is_readable && !self.declaration_text.is_empty();
@@ -152,7 +175,8 @@ impl Table {
     /// The default of a column. As in PostgreSQL, a text in quotes has a cast.
     pub(super) fn default_of(&self, column: &Column) -> Option<String> {
         let text = self.declaration()?.default_of(&column.name).filter(|it| it != "NULL")?;
-        Some(if text.ends_with('\'') { format!("{text}::{}", column.ty.name()) } else { text })
+        let ty = types::format(column.type_oid(), -1)?;
+        Some(if text.ends_with('\'') { format!("{text}::{ty}") } else { text })
     }
 
     /// The columns of `SELECT *`, if its declaration gives all their types.
@@ -160,7 +184,8 @@ impl Table {
         let table = self.declaration().filter(|it| it.has_all_columns() && rules.applies(it))?;
         let columns = table.columns.iter().map(|(name, written)| {
             let ty = ColumnType::named(&table.cast_to(written))?;
-            Some(Column { modifier: Modifier::of(ty, &written.args), ..Column::new(name, ty) })
+            let modifier = Modifier::of(written).fitting(ty, rules.has_typed_values);
+            Some(Column { modifier, ..Column::new(name, ty) })
         });
         columns.collect()
     }
@@ -209,6 +234,7 @@ pub(crate) fn tables(catalog: &dyn Catalog) -> Vec<Table> {
             topic,
             kind,
             is_readable: false,
+            is_writable: false,
             columns: OnceLock::new(),
             bytes: OnceLock::new(),
             definition: None,

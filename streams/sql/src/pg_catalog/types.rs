@@ -10,6 +10,7 @@ use crate::column::ColumnType;
 use crate::error::Span;
 
 pub(super) const DEFAULT_COLLATION: u32 = 100;
+const FIRST_CAST_OID: u32 = 10_000;
 
 /// The OID, the OID of its arrays, its name, its name in SQL, its length, three letters for its category,
 /// alignment and storage, and the start of the names of its functions.
@@ -91,6 +92,28 @@ pub(super) fn rows() -> Vec<Json> {
             "typstorage": layout.storage, "typcollation": layout.collation,
             "typinput": format!("{functions}in"), "typoutput": format!("{functions}out"),
             "typreceive": format!("{functions}recv"), "typsend": format!("{functions}send"),
+        }))
+    });
+    rows.collect()
+}
+
+/// The rows of `pg_cast`. As in PostgreSQL, it omits the casts that parse or print a text, and those of arrays.
+pub(super) fn casts() -> Vec<Json> {
+    use ColumnType::{Boolean, Integer, Jsonb, Text};
+    let pairs =
+        ColumnType::scalars().flat_map(|from| ColumnType::scalars().map(move |to| (from, to)));
+    let rows = (FIRST_CAST_OID..).zip(pairs).filter_map(|(oid, (from, to))| {
+        let context = match (from, to, from.common(to)) {
+            _ if from == to => return None,
+            (.., Some(common)) if common == to => "i",
+            (.., Some(_)) | (Boolean, Text, _) => "a",
+            (Boolean, Integer, _) | (Integer | Jsonb, Boolean, _) => "e",
+            (Jsonb, ..) if to.is_number() => "e",
+            _ => return None,
+        };
+        Some(json!({
+            "oid": oid, "castsource": from.oid(), "casttarget": to.oid(), "castcontext": context,
+            "castmethod": "f",
         }))
     });
     rows.collect()

@@ -11,6 +11,7 @@ use super::types::field_of;
 use super::{Binder, Relation, Rows, hash};
 use crate::Plan;
 use crate::ast::{CreatePipeline, Expr, ExprKind, Name, TableName, Target};
+use crate::column::Modifier;
 use crate::debezium::{Logical, Logicals};
 use crate::declaration::{ANY, Declaration};
 use crate::error::{Span, SqlError};
@@ -164,6 +165,7 @@ impl Binder<'_> {
             };
             let slot = names.slot(&column, &mut rows.node.ops)?;
             names.binder.columns[slot].declared_in = Some(record);
+            names.binder.columns[slot].modifier = Modifier::of(ty);
             items.push((Some(name.clone()), slot));
         }
         if table.has_all_columns() {

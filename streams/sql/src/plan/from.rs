@@ -201,7 +201,7 @@ impl<'a> Binder<'a> {
                 ));
             }
             self.apply_declaration(&table, &mut joined.rows, &mut joined.relations[0])?;
-            self.note_catalog_relation(&table.topic, &joined.relations[0]);
+            self.note_catalog_relation(&table.topic, &joined.relations[0], joined.rows.node.span)?;
             self.apply_index(&mut joined.rows.node, &joined.relations[0])?;
         }
         joined.relations[0].alias = Some(name);

@@ -97,7 +97,7 @@ impl Binder<'_> {
     pub(super) fn column_like(&mut self, other: Slot) -> Slot {
         let slot = self.hidden_column(&self.texts(&[other]));
         self.columns[slot].ty = self.columns[other].ty.clone();
-        self.columns[slot].special_type = self.columns[other].special_type;
+        self.columns[slot].special_type = self.special_type(other);
         self.copy_shape(slot, &[other]);
         self.columns[slot].time_kind = self.time_kind(other);
         self.columns[slot].item_time_kind = self.item_time_kind(other);

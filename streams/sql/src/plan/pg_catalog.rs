@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::one_row::is_computed_topic;
 use super::prepared::Purpose;
 use super::scope::Names;
-use super::tree::Slot;
+use super::tree::{Member, Op, Slot};
 use super::used_views::index_of;
 use super::{Binder, Relation};
 use crate::ast::{
@@ -18,8 +18,9 @@ use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Program, Run, compile};
 use crate::pg_catalog::functions::{self, Args, Body, Reads};
 use crate::pg_catalog::names::{catalog_relation, name_in_pipeline, schema_names};
-use crate::pg_catalog::{self, Snapshot, SpecialType, is_catalog_topic};
+use crate::pg_catalog::{self, Snapshot, SpecialType, TABLE_OID, is_catalog_topic};
 use crate::rules::Rules;
+use crate::syntax::{as_oid, object_type};
 use crate::value::{Value, with_arena};
 
 /// The rules of a query. One that starts with a relation of the catalog has those of dialect 3, because
@@ -41,6 +42,14 @@ pub(super) fn rules_of_query(query: &Query, catalog: &dyn Catalog) -> Rules {
     }
 }
 
+/// Rejects a sort key of a type such as `regclass`. PostgreSQL sorts it by its OID, and here it is a name.
+pub(super) fn check_sorted_type(ty: Option<SpecialType>, span: Span) -> Result<(), SqlError> {
+    let Some(SpecialType::Object(ty)) = ty else { return Ok(()) };
+    let help = "cast it to text to sort by its name, or to oid to sort by its number";
+    Err(SqlError::new(span, format!("a {ty} cannot be sorted in this place"), help)
+        .with_state(SqlState::FeatureNotSupported))
+}
+
 impl Binder<'_> {
     /// Rejects a schema in the target of a new pipeline, and in the topics of its options.
     pub(super) fn check_written_names(&self, create: &CreatePipeline) -> Result<(), SqlError> {
@@ -57,19 +66,60 @@ impl Binder<'_> {
     }
 
     /// Prepares the scan of a topic, if that is a relation of the catalog.
-    pub(super) fn note_catalog_relation(&mut self, topic: &str, relation: &Relation) {
-        let Some(own) = pg_catalog::Relation::of_topic(topic) else { return };
+    pub(super) fn note_catalog_relation(
+        &mut self,
+        topic: &str,
+        relation: &Relation,
+        span: Span,
+    ) -> Result<(), SqlError> {
+        let Some(own) = pg_catalog::Relation::of_topic(topic) else { return Ok(()) };
         for (name, slot) in &relation.items {
             let special = own.special_columns.iter().find(|it| Some(&it.0) == name.as_ref());
             self.columns[*slot].special_type = special.map(|it| it.1);
         }
         if !matches!(self.purpose, Purpose::Describe(_)) {
-            self.snapshot();
+            self.snapshot(span)?;
         }
+        Ok(())
     }
 
-    fn snapshot(&mut self) -> Arc<Snapshot> {
-        Arc::clone(self.uses.catalog.get_or_insert_with(|| Arc::new(Snapshot::new(self.catalog))))
+    fn snapshot(&mut self, span: Span) -> Result<Arc<Snapshot>, SqlError> {
+        if let Some(snapshot) = &self.uses.catalog {
+            return Ok(Arc::clone(snapshot));
+        }
+        let snapshot = Snapshot::new(self.catalog).map_err(|error| SqlError { span, ..error })?;
+        Ok(Arc::clone(self.uses.catalog.insert(Arc::new(snapshot))))
+    }
+
+    /// The column that a relation of the catalog has besides those of its `*`, if this is its name.
+    pub(super) fn hidden_catalog_column(
+        &mut self,
+        relation: &Relation,
+        name: &Name,
+    ) -> Option<Slot> {
+        let record = relation.record.filter(|_| name.text.eq_ignore_ascii_case(TABLE_OID))?;
+        if !is_catalog_topic(&self.columns[record].value_of.as_ref()?.topic) {
+            return None;
+        }
+        let slot = self.member(record, &Member::Field(TABLE_OID.to_owned()));
+        self.note_type(slot, ColumnType::BigInt);
+        Some(slot)
+    }
+
+    /// The type of a column, if only the catalog has it. A union has that of its first branch.
+    pub(super) fn special_type(&self, slot: Slot) -> Option<SpecialType> {
+        let column = &self.columns[slot];
+        column.special_type.or_else(|| self.special_type(*column.parts.first()?))
+    }
+
+    /// The column by which the values of another one are sorted. For a `regclass`, that has its OIDs.
+    pub(super) fn sort_column(
+        &mut self,
+        (slot, span): (Slot, Span),
+        ops: &mut Vec<Op>,
+    ) -> Result<Slot, SqlError> {
+        let Some(SpecialType::Object(ty)) = self.special_type(slot) else { return Ok(slot) };
+        self.computed_from((slot, span), &|column| as_oid(column, ty), ops)
     }
 
     fn reads_only_catalog(&self) -> bool {
@@ -86,10 +136,10 @@ impl Binder<'_> {
 
     /// The modifier of a result's column with this type.
     pub(super) fn modifier(&self, slot: Slot, ty: ColumnType) -> Modifier {
-        match self.columns[slot].special_type {
+        match self.special_type(slot) {
             Some(SpecialType::Vector) if ty == ColumnType::SmallInt.array() => Modifier::Vector,
             Some(SpecialType::Names) if ty == ColumnType::Text.array() => Modifier::Names,
-            _ => Modifier::of(ty, &self.precision(slot)),
+            _ => self.written_modifier(slot).fitting(ty, self.rules.has_typed_values),
         }
     }
 }
@@ -157,7 +207,7 @@ impl Names<'_, '_> {
             (_, Purpose::Reuse(_)) => {
                 return Err(SqlError::new(span, "its value can change", "bind each execution"));
             }
-            _ => self.binder.snapshot(),
+            _ => self.binder.snapshot(span)?,
         };
         if reads == Reads::Sizes {
             self.binder.charge(span, snapshot.tables.len())?;
@@ -179,14 +229,22 @@ impl Names<'_, '_> {
         Ok(constant)
     }
 
-    /// The type of an expression, if it is a column with a type that only the catalog has.
+    /// The type of an expression, if only the catalog has it.
     pub(super) fn special_type(&mut self, expr: &Expr) -> Option<SpecialType> {
-        let (ExprKind::Path(path), true) = (&expr.kind, self.binder.now.is_some()) else {
-            return None;
-        };
+        if let Some(ty) = object_type(expr) {
+            return Some(SpecialType::Object(ty));
+        }
         self.binder.reads.iter().find(|it| is_catalog_topic(&it.topic))?;
-        let (slot, _) = self.resolve(path).ok()?;
-        self.binder.columns[slot].special_type
+        match &expr.kind {
+            ExprKind::Path(path) => {
+                let (slot, _) = self.resolve(path).ok()?;
+                self.binder.special_type(slot)
+            }
+            ExprKind::Cast { value, to, .. } if to.element().is_some() => {
+                self.starts_at_zero(value).then_some(SpecialType::CastVector)
+            }
+            _ => None,
+        }
     }
 
     /// The same for the result of an aggregate.
@@ -197,24 +255,39 @@ impl Names<'_, '_> {
         (self.special_type(element)? == SpecialType::Name).then_some(SpecialType::Names)
     }
 
+    /// Whether an expression is an array whose first subscript is 0.
+    pub(super) fn starts_at_zero(&mut self, array: &Expr) -> bool {
+        matches!(self.special_type(array), Some(SpecialType::Vector | SpecialType::CastVector))
+    }
+
+    /// Rejects a call that would sort the values of a type such as `regclass` by their names.
+    pub(super) fn check_sorted_arguments(&mut self, call: &Call) -> Result<(), SqlError> {
+        let sorts = matches!(call.name.text.as_str(), "min" | "max" | "greatest" | "least");
+        let mut keys =
+            call.order_by.iter().map(|key| &key.expr).chain(call.args.iter().filter(|_| sorts));
+        keys.try_for_each(|key| check_sorted_type(self.special_type(key), key.span))
+    }
+
     /// An equal expression that does not depend on such a type, if this one does.
     pub(super) fn without_special_types(&mut self, expr: &Expr) -> Option<Expr> {
-        use BinaryOperator::{Add, Equal, NotEqual, Subtract};
+        use BinaryOperator::{
+            Add, Equal, Greater, GreaterOrEqual, Less, LessOrEqual, NotEqual, Subtract,
+        };
         let span = expr.span;
         let node = |kind| Box::new(Expr { kind, span });
         let one = || node(ExprKind::Number("1".to_owned()));
         // The result of a function is an ordinary array.
         let array = |vector: &Expr| Expr::call("coalesce", span, vec![vector.clone()]);
         let kind = match &expr.kind {
-            ExprKind::Index(vector, index) if self.special_type(vector)? == SpecialType::Vector => {
-                ExprKind::Index(
-                    array(vector).into(),
-                    node(ExprKind::Binary(index.clone(), Add, one())),
-                )
-            }
+            ExprKind::Index(vector, index) if self.starts_at_zero(vector) => ExprKind::Index(
+                array(vector).into(),
+                node(ExprKind::Binary(index.clone(), Add, one())),
+            ),
             ExprKind::Call(call)
-                if matches!(call.name.text.as_str(), "array_lower" | "array_upper")
-                    && self.special_type(call.args.first()?)? == SpecialType::Vector =>
+                if matches!(
+                    call.name.text.as_str(),
+                    "array_lower" | "array_upper" | "array_position"
+                ) && self.starts_at_zero(call.args.first()?) =>
             {
                 let mut call = call.clone();
                 call.args[0] = array(&call.args[0]);
@@ -233,6 +306,17 @@ impl Names<'_, '_> {
                     && self.special_type(function)? == SpecialType::Function =>
             {
                 ExprKind::Binary(function.clone(), *operator, node(ExprKind::Text("-".to_owned())))
+            }
+            // The parser has converted the casts that are compared directly, but not the columns.
+            ExprKind::Binary(
+                left,
+                operator @ (Equal | NotEqual | Less | LessOrEqual | Greater | GreaterOrEqual),
+                right,
+            ) => {
+                let special = self.special_type(left).or_else(|| self.special_type(right));
+                let SpecialType::Object(ty) = special? else { return None };
+                let [left, right] = [left, right].map(|it| Box::new(as_oid(Expr::clone(it), ty)));
+                ExprKind::Binary(left, *operator, right)
             }
             _ => return None,
         };

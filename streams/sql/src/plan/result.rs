@@ -11,7 +11,7 @@ use super::inference::Basis;
 use super::options::Format;
 use super::tree::{KeyForm, Member, Output, Slot};
 use crate::ast::{CreatePipeline, Name, Target, TypeName};
-use crate::column::{ColumnType, Shape};
+use crate::column::{ColumnType, Modifier, Shape};
 use crate::declaration::{ANY, Declaration, ResultTable};
 use crate::error::{Span, SqlError, SqlState};
 
@@ -103,14 +103,18 @@ impl Binder<'_> {
             Some(time) if time.is_time() => time.internal_name().to_owned(),
             Some(ty) => ty.name().to_owned(),
         };
-        TypeName { name: Name { text, span }, args: self.precision(slot) }
+        let (text, args) = match self.written_modifier(slot) {
+            Modifier::Digits { precision, scale } => (text, vec![precision, scale]),
+            Modifier::Varying(length) => ("varchar".to_owned(), length.into_iter().collect()),
+            Modifier::None | Modifier::Vector | Modifier::Names => (text, Vec::new()),
+        };
+        TypeName { name: Name { text, span }, args }
     }
 
-    /// As in PostgreSQL, only the result of a cast has a precision and a scale, and a union of equal ones.
-    pub(super) fn precision(&self, slot: Slot) -> Vec<u32> {
+    /// As in PostgreSQL, only a declared column and the result of a cast have a modifier, and a union of them.
+    pub(super) fn written_modifier(&self, slot: Slot) -> Modifier {
         let column = &self.columns[slot];
-        let parts = column.parts.iter().map(|part| self.precision(*part));
-        let common = parts.reduce(|one, other| if one == other { one } else { Vec::new() });
-        common.unwrap_or_else(|| column.precision.clone())
+        let parts = column.parts.iter().map(|part| self.written_modifier(*part));
+        parts.reduce(Modifier::common).unwrap_or(column.modifier)
     }
 }

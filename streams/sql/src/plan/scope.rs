@@ -11,7 +11,7 @@ use super::tree::{Member, Op, Slot, Window};
 use super::unnesting::RowResult;
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
-use crate::column::{ColumnType, Shape};
+use crate::column::{ColumnType, Modifier, Shape};
 use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Binding, Program, Scope, Typing, canonical_with, children, compile, quoted};
@@ -96,11 +96,10 @@ impl<'s, 'a> Names<'s, 'a> {
         let kind = self.item_time_kind(expr).max(self.binder.columns[slot].item_time_kind);
         self.binder.columns[slot].item_time_kind = kind;
         if is_new {
-            if let ExprKind::Cast { to, .. } = &expr.kind
-                && ColumnType::named(to) == Some(ColumnType::Numeric)
-            {
-                self.binder.columns[slot].precision.clone_from(&to.args);
+            if let ExprKind::Cast { to, .. } = &expr.kind {
+                self.binder.columns[slot].modifier = Modifier::of(to);
             }
+            self.binder.columns[slot].special_type = self.special_type(expr);
             self.binder.columns[slot].is_date =
                 self.binder.columns[slot].time_kind.is_some() && self.is_date(expr);
             self.binder.columns[slot].exact_text = self.describe_exactly(expr);
@@ -250,7 +249,10 @@ impl<'s, 'a> Names<'s, 'a> {
         self.binder.narrow(&mut objects, |binder, it| binder.has_field(it, &name.text));
         match objects[..] {
             [object] => Ok(self.binder.member(object, &Member::Field(name.text.clone()))),
-            [] => Err(self.unknown(name, std::slice::from_ref(relation))),
+            [] => {
+                let hidden = self.binder.hidden_catalog_column(relation, name);
+                hidden.ok_or_else(|| self.unknown(name, std::slice::from_ref(relation)))
+            }
             _ => {
                 let message = format!("{} could be in more than one * of the subquery", name.text);
                 Err(SqlError::new(name.span, message, "select it there by its name"))
@@ -313,6 +315,7 @@ impl Scope for Names<'_, '_> {
         if let ExprKind::Call(call) = &expr.kind {
             self.binder.charge(expr.span, CALL_WORK)?;
             self.check_counts_column(call)?;
+            self.check_sorted_arguments(call)?;
             check_scalar(call)?;
             if call.over.is_some() {
                 return Ok(Some(Binding::Slot(self.window_result(call)?)));

@@ -50,6 +50,8 @@ struct Projection {
     has_header: bool,
     /// Whether a column without an alias keeps its name although an earlier one has it.
     repeats_names: bool,
+    /// Whether it has `DISTINCT`, after which only its columns can be sort keys.
+    is_distinct: bool,
 }
 
 struct Item {
@@ -500,6 +502,7 @@ impl Projection {
     }
 
     fn distinct(&mut self, names: &mut Names<'_, '_>, on: &[Expr]) -> Result<Vec<Slot>, SqlError> {
+        self.is_distinct = true;
         if on.is_empty() {
             return Ok(self.items.iter().map(|item| item.slot).collect());
         }
@@ -516,11 +519,14 @@ impl Projection {
     ) -> Result<Vec<SortKey>, SqlError> {
         let key = |OrderBy { expr, is_descending, nulls_first }: &OrderBy| {
             names.binder.check_size(expr.span, keys.len())?;
-            let slot = if sees_columns {
+            let mut slot = if sees_columns {
                 self.column_or_slot(names, expr)?
             } else {
                 names.slot(expr, &mut self.ops)?
             };
+            if !self.is_distinct {
+                slot = names.binder.sort_column((slot, expr.span), &mut self.ops)?;
+            }
             names.binder.check_order(slot, expr.span)?;
             Ok(SortKey { slot, is_descending: *is_descending, nulls_first: *nulls_first })
         };

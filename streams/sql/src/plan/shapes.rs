@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use super::inference::{Basis, Context, Inference, cast, no_operator, no_order};
+use super::inference::{Basis, Context, Inference, cast, no_nesting, no_operator, no_order};
+use super::pg_catalog::check_sorted_type;
 use super::prepared::Purpose;
 use super::scope::Names;
 use super::tree::{Member, Op, Slot};
@@ -35,6 +36,13 @@ impl Binder<'_> {
             let all = others.iter().map(|other| self.shape(*other, basis));
             let shape = all.fold(Shape::Null, Shape::unite);
             self.shapes.slots.insert((slot, basis), shape);
+        }
+    }
+
+    /// Notes that a field of a record always has a type.
+    pub(super) fn note_type(&mut self, slot: Slot, ty: ColumnType) {
+        for basis in self.bases() {
+            self.shapes.slots.insert((slot, basis), Shape::Scalar(ty));
         }
     }
 
@@ -152,12 +160,22 @@ impl Binder<'_> {
         to: ColumnType,
         ops: &mut Vec<Op>,
     ) -> Result<Slot, SqlError> {
+        self.computed_from((slot, span), &|column| cast(column, to), ops)
+    }
+
+    /// The column with the values of an expression, which `build` makes from the name of another column.
+    pub(super) fn computed_from(
+        &mut self,
+        (slot, span): (Slot, Span),
+        build: &dyn Fn(Expr) -> Expr,
+        ops: &mut Vec<Op>,
+    ) -> Result<Slot, SqlError> {
         let name = Name { text: self.texts(&[slot]), span };
         let items = vec![(Some(name.text.clone()), slot)];
         let relation =
             Relation { alias: None, items, record: None, key: slot, time: slot, is_element: false };
         let column = Expr { kind: ExprKind::Path(vec![name]), span: Span { line: 0, ..span } };
-        Names::new(self, &[relation], slot).slot(&cast(column, to), ops)
+        Names::new(self, &[relation], slot).slot(&build(column), ops)
     }
 
     /// The type to which a value must be converted to be the time of a record.
@@ -187,7 +205,7 @@ impl Binder<'_> {
     pub(super) fn check_order(&mut self, slot: Slot, span: Span) -> Result<(), SqlError> {
         match self.shape(slot, Basis::Certain) {
             Shape::Scalar(ColumnType::Array(_)) => Err(no_order(span)),
-            _ => Ok(()),
+            _ => check_sorted_type(self.special_type(slot), span),
         }
     }
 

@@ -65,6 +65,7 @@ pub(crate) fn find(
             Needs::Nothing | Needs::Columns => true,
         });
         let described = chosen.iter().map(|at| &snapshot.tables[*at]);
+        let mut bytes = 0;
         for table in described.filter(|it| scan.needs != Needs::Nothing && it.is_readable) {
             if table.columns.get().is_some() {
                 continue;
@@ -79,8 +80,11 @@ pub(crate) fn find(
                 SqlError::new(span, format!("a query can list at most {COLUMNS_MAX} columns"), HELP)
                     .with_state(SqlState::ProgramLimitExceeded)
             })?;
+            bytes += count * (size_of::<Column>() + 2 * NAME_BYTES);
             table.columns.get_or_init(|| columns);
         }
+        bytes += chosen.len() * size_of::<usize>();
+        listing.memory.push(catalog.reserve(bytes).map_err(|error| SqlError { span, ..error })?);
         let all = listing.chosen.entry(&scan.relation.name).or_default();
         chosen.extend(all.iter().copied());
         *all = chosen.into_iter().collect();

@@ -171,8 +171,8 @@ pub(crate) struct Column {
     pub(crate) time_kind: Option<TimeKind>,
     /// Whether it gives arrays of those. Unlike a time, such an array finds at most one `_key`.
     pub(crate) item_time_kind: Option<TimeKind>,
-    /// Of a cast to `numeric`: its precision and its scale, as they are written.
-    pub(crate) precision: Vec<u32>,
+    /// Of a cast or a declared column: the modifier of its type.
+    pub(crate) modifier: crate::column::Modifier,
     /// Of a column of PostgreSQL's catalog with such a type.
     pub(crate) special_type: Option<crate::pg_catalog::SpecialType>,
     /// Whether it is known to give dates.

@@ -85,18 +85,28 @@ fn may_be_relation(last: Option<&TokenWithSpan>, rest: &[TokenWithSpan]) -> bool
 
 /// An operand of a comparison. A value of a type such as `regclass` is a name, so it is cast to its OID.
 pub(super) fn compared(operand: Expr) -> Expr {
-    let span = operand.span;
+    match object_type(&operand) {
+        Some(ty) => as_oid(operand, ty),
+        None => operand,
+    }
+}
+
+/// The type of an expression, if that is a cast to a type such as `regclass`, or a call of `to_regclass`.
+pub(crate) fn object_type(expr: &Expr) -> Option<&'static str> {
+    let ty = match &expr.kind {
+        ExprKind::Cast { to, .. } => to.name.text.as_str(),
+        ExprKind::Call(call) => call.name.text.strip_prefix("to_")?,
+        _ => return None,
+    };
+    ["regclass", "regtype", "regnamespace"].into_iter().find(|it| *it == ty)
+}
+
+/// The OID of the object of such a type that an expression names.
+pub(crate) fn as_oid(object: Expr, ty: &str) -> Expr {
+    let span = object.span;
     let cast = |value: Expr, to: &str| {
         let to = TypeName { name: Name { text: to.to_owned(), span }, args: Vec::new() };
         Expr { kind: ExprKind::Cast { value: value.into(), to, is_try: false }, span }
     };
-    let ty = match &operand.kind {
-        ExprKind::Cast { to, .. } => to.name.text.as_str(),
-        ExprKind::Call(call) => call.name.text.strip_prefix("to_").unwrap_or_default(),
-        _ => "",
-    };
-    match ["regclass", "regtype", "regnamespace"].into_iter().find(|it| *it == ty) {
-        Some(ty) => cast(cast(operand, ty), "oid"),
-        None => operand,
-    }
+    cast(cast(object, ty), "oid")
 }

@@ -4,11 +4,11 @@ use std::process::Command;
 
 use vltava_tests::harness::{Broker, BrokerOptions, Need, Suite, Tested, paths, report, toolchain};
 
-use super::sessions::{code, connect, options, run};
+use super::sessions::{code, connect, connect_with_notices, options, run};
 use super::{Login, PSQL, psql};
 use crate::suite::BINARY;
 use crate::suite::databases::server::{self, Kind, Server};
-use crate::suite::security::permissions::{ALL, DESCRIBE, GROUP, READ, Rules, TOPIC};
+use crate::suite::security::permissions::{ALL, DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
 use crate::suite::security::{PASSWORD, new_user};
 
 const SCHEMA: &str = include_str!("../../../clients/postgres/schema.sql");
@@ -46,6 +46,7 @@ pub(super) fn add(suite: &mut Suite) {
             .takes(4, 90);
     }
     suite.add(hidden_topics_stay_hidden).takes(2, 30);
+    suite.add(listing_of_many_topics_has_smaller_samples_and_limited_memory).takes(2, 40);
 }
 
 /// The relations of the catalog, without the one that stands for a function.
@@ -150,13 +151,38 @@ fn hidden_topics_stay_hidden() -> Tested {
     for oid in &oids {
         assert_eq!(run(&mut reader, &calls(oid))?, [format!("{oid} NULL NULL NULL NULL NULL")]);
     }
-    let text = "SELECT relname, has_table_privilege(oid, 'select'), to_regclass('secret') FROM pg_class \
-        ORDER BY 1";
+    rules.allow_on(TOPIC, "unread", WRITE)?;
+    let text = "SELECT relname, has_table_privilege(oid, 'select'), has_table_privilege(oid, 'insert'), \
+        to_regclass('secret') FROM pg_class ORDER BY 1";
     assert_eq!(
         run(&mut reader, text)?,
-        ["listed f NULL", "plain t NULL", "shared t NULL", "unread f NULL"]
+        ["listed f f NULL", "plain t f NULL", "shared t f NULL", "unread f t NULL"]
     );
     assert_eq!(code(reader.batch_execute("SELECT 'secret'::regclass")), "42P01");
     assert_eq!(run(&mut reader, "SELECT current_user, 1")?, [format!("{user} 1")]);
+    Ok(())
+}
+
+fn listing_of_many_topics_has_smaller_samples_and_limited_memory() -> Tested {
+    const TOPICS: usize = 60;
+    let broker = Broker::start(options().set("memory.bytes", &(256 << 20).to_string()))?;
+    let user = new_user(&broker)?;
+    allow_all(&broker, &user)?;
+    let (mut client, notices) = connect_with_notices(&broker, &user)?;
+    for at in 0..TOPICS {
+        run(&mut client, &format!("CREATE TABLE t{at} WITH (topic = 't{at}')"))?;
+        run(&mut client, &format!("INSERT INTO t{at} (_key, f{at}) VALUES ('1', 1)"))?;
+    }
+    let text = "SELECT count(DISTINCT column_name), min(data_type) FROM information_schema.columns";
+    assert_eq!(run(&mut client, text)?, [format!("{TOPICS} numeric")]);
+    assert!(notices.try_iter().any(|it| it.contains("60 topics come from about 833")));
+    assert_eq!(run(&mut client, &format!("{text} WHERE table_name = 't7'"))?, ["1 numeric"]);
+    assert_eq!(notices.try_iter().next(), None);
+
+    let name = "x".repeat(16_000);
+    for at in 0..TOPICS {
+        run(&mut client, &format!("CREATE OR REPLACE TABLE t{at} ({name} text)"))?;
+    }
+    assert_eq!(code(client.batch_execute("SELECT count(*) FROM pg_class")), "53200");
     Ok(())
 }

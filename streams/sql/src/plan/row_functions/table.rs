@@ -7,7 +7,6 @@ use crate::ast::{Expr, ExprKind, RelationKind};
 use crate::column::ColumnType::{self, Interval, Jsonb, Text, Timestamp, TimestampTz};
 use crate::error::{SqlError, SqlState};
 use crate::expr::add;
-use crate::pg_catalog::SpecialType;
 use crate::plan::inference::{Basis, cast};
 use crate::plan::scope::Names;
 use crate::value::{Arena, Decimal, Failure, Value};
@@ -33,7 +32,7 @@ static FUNCTIONS: &[RowFunction] = &[
     }),
     ("generate_series", 2..=3, series),
     ("generate_subscripts", 2..=2, |names, args| {
-        if names.special_type(&args[0]) != Some(SpecialType::Vector) {
+        if !names.starts_at_zero(&args[0]) {
             return Ok(vec![Elements::subscripts("", args.to_vec())]);
         }
         // The subscripts of the catalog's vectors start at 0.
