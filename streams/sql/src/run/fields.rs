@@ -39,6 +39,8 @@ pub struct FieldCheck {
     pub memory: BatchMemory,
     named: NamedFields,
     of_plan: Vec<String>,
+    /// The declared columns of each topic.
+    declared: BTreeSet<(String, String)>,
     topics: BTreeMap<String, Topic>,
 }
 
@@ -86,7 +88,12 @@ impl FieldCheck {
         for table in plan.tables().values().filter(|it| it.has_envelope() && is_table(&it.topic)) {
             all.entry(table.topic.clone()).or_default().events = Some(Events::default());
         }
-        Self { memory: BatchMemory::default(), named, of_plan: plan.warnings(), topics: all }
+        let mut declared = BTreeSet::new();
+        for table in plan.tables().values() {
+            declared.extend(table.columns.iter().map(|it| (table.topic.clone(), it.0.clone())));
+        }
+        let (memory, of_plan) = (BatchMemory::default(), plan.warnings());
+        Self { memory, named, of_plan, declared, topics: all }
     }
 
     /// Whether more records of a topic can change the warnings.
@@ -146,8 +153,15 @@ impl FieldCheck {
             let named = object.named.iter().filter(|(_, it)| it.exists).map(|(name, _)| name);
             named.chain(&object.others).map(String::as_str)
         });
-        let help = match closest(name, existing) {
+        let is_declared = |name: &str| {
+            at == 0
+                && topics.iter().any(|it| self.declared.contains(&(it.clone(), name.to_owned())))
+        };
+        // An `INSERT` may omit a declared column. Only a similar field that is not declared shows a mistake.
+        let may_be_omitted = is_declared(name);
+        let help = match closest(name, existing.filter(|it| !(may_be_omitted && is_declared(it)))) {
             Some(near) => format!("the closest name is {near}"),
+            None if may_be_omitted => return None,
             None if field.is_quoted => format!("write '{}' for a text", name.replace('\'', "''")),
             None => "DESCRIBE lists the fields".to_owned(),
         };
