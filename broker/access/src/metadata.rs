@@ -263,6 +263,11 @@ impl<'a> Metadata<'a> {
         self.image.view_owning(topic).filter(|_| self.visible_topic(topic).is_some())
     }
 
+    /// Whether a plain view has this name, and the caller may know that.
+    pub fn is_plain_view(&self, name: &str) -> bool {
+        self.image.views.named(name).is_some() && self.is_missing(name)
+    }
+
     /// Whether there is no topic of this name, and the caller may know that.
     pub fn is_missing(&self, name: &str) -> bool {
         self.image.topic(name).is_none()

@@ -66,7 +66,9 @@ fn meaning(code: ErrorCode) -> Option<&'static str> {
         Code::CoordinatorLoadInProgress => "the coordinator is still loading its state",
         Code::CoordinatorNotAvailable => "the coordinator is not available",
         Code::NotCoordinator => "the coordinator has moved to another broker",
-        Code::InvalidTopicException => "the topic name is invalid, or the topic is internal",
+        Code::InvalidTopicException => {
+            "the name is invalid, or belongs to a view or to an internal topic"
+        }
         Code::NotEnoughReplicas => "too few replicas are in sync",
         Code::NotEnoughReplicasAfterAppend => {
             "the records were written, but too few replicas are in sync"

@@ -128,7 +128,9 @@ fn absent(
         _ => metadata.operations(Resource::Topic(name.into())),
     };
     let code = match code {
-        ErrorCode::UnknownTopicOrPartition if TopicName::validate(name).is_err() => {
+        ErrorCode::UnknownTopicOrPartition
+            if TopicName::validate(name).is_err() || metadata.is_plain_view(name) =>
+        {
             ErrorCode::InvalidTopicException
         }
         code => code,

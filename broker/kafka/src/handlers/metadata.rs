@@ -5,6 +5,7 @@
 //! Kafka first returns `UNKNOWN_TOPIC_OR_PARTITION` and lets the client retry. Topic ids are supported from
 //! version 12. Versions 10 and 11 have the field, but requests that use it are rejected, as in Kafka. A topic
 //! that is requested twice is returned once. A partition without a known leader gets `LEADER_NOT_AVAILABLE`.
+//! The name of a plain view gets `INVALID_TOPIC_EXCEPTION`, so that clients do not wait for its topic.
 //!
 //! Clients that ask for all topics at the same time share one response.
 //!
@@ -171,7 +172,7 @@ fn missing_topics(metadata: &Metadata<'_>, request: &MetadataRequest, version: i
         return Vec::new();
     }
     let names = request.topics.iter().flatten().filter_map(|topic| topic.name.as_ref());
-    let missing = names.filter(|name| metadata.is_missing(name));
+    let missing = names.filter(|name| metadata.is_missing(name) && !metadata.is_plain_view(name));
     missing.map(|name| name.to_string()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
@@ -258,7 +259,9 @@ fn describe_asked(
     };
     let code = match metadata.topic(Operation::Describe, name.as_str()) {
         Ok(topic) => return found(topic),
-        Err(ErrorCode::UnknownTopicOrPartition) if TopicName::validate(name).is_err() => {
+        Err(ErrorCode::UnknownTopicOrPartition)
+            if TopicName::validate(name).is_err() || metadata.is_plain_view(name) =>
+        {
             ErrorCode::InvalidTopicException
         }
         Err(code) => code,
