@@ -298,7 +298,7 @@ fn statements(changes: &Changes) -> String {
 }
 
 /// Whether the error promises that nothing was written.
-fn is_rejection(error: &postgres::Error) -> bool {
+pub(super) fn is_rejection(error: &postgres::Error) -> bool {
     error.as_db_error().is_some_and(|error| {
         error.severity() == "ERROR" && *error.code() != SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN
     })
