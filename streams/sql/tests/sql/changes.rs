@@ -52,6 +52,18 @@ fn update_keeps_the_schema_of_a_record_unless_it_needs_the_latest() {
 }
 
 #[test]
+fn update_to_null_removes_a_field_that_a_json_schema_allows_only_to_be_missing() {
+    let mut cluster = Cluster::default();
+    cluster.declare("CREATE TABLE t");
+    let schema = r#"{"type":"object","properties":{"n":{"type":"integer"},"s":{"type":"string"}}}"#;
+    cluster.register("t-value", SchemaType::Json, schema);
+    let row = |json: &str| cluster.encode("t", TestRecord::new("k", json));
+    let (old, expected) = (row(r#"{"n":1,"s":"x"}"#), row(r#"{"s":"x"}"#));
+    cluster.send("t", old.clone());
+    assert_eq!(changed(&cluster, &old, "UPDATE t SET n = NULL").unwrap()[0].value, expected.value);
+}
+
+#[test]
 fn update_does_not_change_the_branch_of_a_union() {
     let mut cluster = Cluster::default();
     cluster.declare("CREATE TABLE t");

@@ -76,6 +76,8 @@ pub(crate) fn chains_of_views_equal_postgresql() -> Tested {
 struct Model {
     /// Whether it has the tables of [`typed`].
     is_typed: bool,
+    /// Whether [`KEYLESS`] is a table without a primary key, instead of a stream.
+    has_keyless_table: bool,
     tables: Vec<&'static str>,
     /// Each reads only those before it, and the last one is the whole statement.
     views: Vec<View>,
@@ -102,9 +104,13 @@ impl Model {
             if views.len() > 1 && views.iter().any(|view| view.partitions.is_some()) {
                 let is_read = |table: &&str| views.iter().any(|it| it.query.contains(*table));
                 let tables = tables.into_iter().filter(is_read).collect();
-                return Self { is_typed, tables, views };
+                return Self { is_typed, has_keyless_table: seed % 4 == 1, tables, views };
             }
         }
+    }
+
+    fn is_stream(&self, table: &str) -> bool {
+        table == history::STREAM || table == KEYLESS && !self.has_keyless_table
     }
 
     fn has(&self, comment: &str) -> bool {
@@ -131,8 +137,9 @@ impl Model {
         for _ in 0..random.random_range(1..=KEYS) * self.tables.len() {
             let table = *self.tables.choose(random).unwrap();
             let row = self.row(random.random_range(0..KEYS), random);
-            let delete = format!("DELETE FROM {table} WHERE k = {}", row["k"]);
-            let target = if is_stream(table) {
+            let key = row["k"].clone();
+            let delete = format!("DELETE FROM {table} WHERE k = {key}");
+            let target = if self.is_stream(table) {
                 format!("«{table}_records¦{table}»")
             } else {
                 table.into()
@@ -143,8 +150,16 @@ impl Model {
                 columns.join(", "),
                 values.join(", ")
             );
-            statements.push(if is_stream(table) {
+            statements.push(if self.is_stream(table) {
                 insert
+            } else if table == KEYLESS {
+                // These read the table, so their transaction must not have written it.
+                let update = format!("UPDATE {table} SET k = 'k0' WHERE k = {key}");
+                match random.random_range(0..6) {
+                    0 => format!("COMMIT; {delete}"),
+                    1 => format!("COMMIT; {update}"),
+                    _ => insert,
+                }
             } else if random.random_ratio(1, 5) {
                 delete
             } else {
@@ -154,10 +169,6 @@ impl Model {
         }
         statements.join("; ")
     }
-}
-
-fn is_stream(table: &str) -> bool {
-    [history::STREAM, KEYLESS].contains(&table)
 }
 
 /// Turns the last of these queries into a view, and most of the others, which are its subqueries.
@@ -224,14 +235,15 @@ impl Systems {
         if model.is_typed {
             return self.execute(&typed::declaration(table));
         }
-        if !is_stream(table) {
-            return self.execute(&format!("CREATE TABLE {table} ({COLUMNS})"));
+        let columns = COLUMNS.replace(" PRIMARY KEY", "");
+        if !model.is_stream(table) {
+            let columns = if table == KEYLESS { columns.as_str() } else { COLUMNS };
+            return self.execute(&format!("CREATE TABLE {table} ({columns})"));
         }
         let topic = format!("{table}_records");
         let created =
             self.kafka.call(7, &requests::create_topic_request(&topic, PARTITIONS, &[]))?;
         assert_eq!(created.topics[0].error_code, 0, "{created:?}");
-        let columns = COLUMNS.replace(" PRIMARY KEY", "");
         let casts: Vec<_> = columns.split(", ").map(|it| it.replace(' ', "::")).collect();
         self.execute(&format!(
             "CREATE «VIEW {table} AS SELECT {} FROM {topic}¦TABLE {table} ({columns})»",
@@ -267,7 +279,7 @@ impl Systems {
 
     fn drop_all(&mut self, model: &Model) -> Tested {
         for table in &model.tables {
-            if is_stream(table) {
+            if model.is_stream(table) {
                 self.execute(&format!("DROP «VIEW¦TABLE» {table} CASCADE"))?;
                 requests::delete_topic(&mut self.kafka, &format!("{table}_records"))?;
             } else {
