@@ -14,6 +14,7 @@ pub mod conflicts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
+use std::vec;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -53,11 +54,49 @@ const _: () = assert!(2 * PHASE_MAX.as_millis() <= TIMEOUT_MS as u128);
 /// The most partitions of a transaction. They fit in one request, even with the longest names.
 const PARTITIONS_MAX: usize = 2_000;
 
-/// The records for one partition, divided into batches.
-type Batches = Vec<Vec<Record>>;
+/// The keys of a partition that get tombstones before its other records. A [`Record`] for each of them would
+/// take several times the memory.
+pub type DeletedKeys = Vec<Box<[u8]>>;
 
 /// The records of a statement. For a table, the number is the partition count with which it located the keys.
 pub type StatementRecords = (TopicId, Option<i32>, Vec<Record>);
+
+/// The records for one partition, which are divided into batches as they are appended.
+struct Batches {
+    deleted: vec::IntoIter<Box<[u8]>>,
+    records: vec::IntoIter<Record>,
+    /// Only a batch with a single record can be longer.
+    bytes_max: usize,
+}
+
+impl Batches {
+    /// The number of records in the next batch.
+    fn next_len(&self) -> usize {
+        let deleted = self.deleted.as_slice().iter().map(|key| key.len());
+        let sizes = deleted.chain(self.records.as_slice().iter().map(Record::bytes));
+        let (mut bytes, mut count) = (BATCH_HEADER_BYTES, 0);
+        for size in sizes {
+            bytes += size + RECORD_OVERHEAD_BYTES;
+            if count > 0 && bytes > self.bytes_max {
+                break;
+            }
+            count += 1;
+        }
+        count
+    }
+
+    fn is_single(&self) -> bool {
+        self.next_len() == self.deleted.len() + self.records.len()
+    }
+
+    /// The records of the next batch.
+    fn take(&mut self) -> Option<Vec<Record>> {
+        let count = self.next_len();
+        let tombstone = |key: Box<[u8]>| Record { key: Some(key.into_vec()), ..Record::default() };
+        let all = self.deleted.by_ref().map(tombstone).chain(&mut self.records);
+        (count > 0).then(|| all.take(count).collect())
+    }
+}
 
 /// The state that the commits of a node have in common.
 #[derive(Debug)]
@@ -148,26 +187,28 @@ impl TransactionalProducer<'_> {
     /// Writes the records atomically, with the caller's current permissions. If the future is dropped, a
     /// transaction may stay open until its timeout.
     pub async fn commit(&self, records: Vec<StatementRecords>) -> Result<(), NotCommitted> {
-        self.commit_unless_changed(records, Vec::new()).await
+        self.commit_unless_changed(BTreeMap::new(), records, Vec::new()).await
     }
 
     /// Like [`Self::commit`], but fails with [`conflicts::CONFLICT`] if another writer has been first to
-    /// write one of the keys that were read.
+    /// write one of the keys that were read. Each topic of `deleted` must also be among `records`.
     pub async fn commit_unless_changed(
         &self,
+        deleted: BTreeMap<TopicId, Vec<DeletedKeys>>,
         records: Vec<StatementRecords>,
         reads: Vec<ReadKeys>,
     ) -> Result<(), NotCommitted> {
         let deadline = Instant::now() + PHASE_MAX;
         let mut copies = Vec::new();
-        let partitions = self.divide_records(records, &mut copies)?;
-        match &partitions[..] {
+        let mut partitions = self.divide_records(deleted, records, &mut copies)?;
+        match &mut partitions[..] {
             [] => Ok(()),
-            [(only, batches)] if batches.len() == 1 && reads.is_empty() => {
-                let batch = build(&batches[0], &BatchFields::default(), self.access.clock().now());
+            [(only, batches)] if reads.is_empty() && batches.is_single() => {
+                let records = batches.take().expect("each partition has records");
+                let batch = build(&records, &BatchFields::default(), self.access.clock().now());
                 let topic = self.access.topic(Operation::Write, only.id)?;
                 let offset = topic.append(only.partition, &batch, deadline).await?;
-                let end = offset + batches[0].len() as i64;
+                let end = offset + records.len() as i64;
                 self.access.note_commit(&[((only.id, only.partition), end)]);
                 Ok(())
             }
@@ -179,6 +220,7 @@ impl TransactionalProducer<'_> {
     /// Records without a key stay together. `copies` gets the memory for keys with several partitions.
     fn divide_records(
         &self,
+        mut deleted: BTreeMap<TopicId, Vec<DeletedKeys>>,
         records: Vec<StatementRecords>,
         copies: &mut Vec<Reservation>,
     ) -> Result<Vec<(TransactionPartition, Batches)>, NotCommitted> {
@@ -219,9 +261,17 @@ impl TransactionalProducer<'_> {
                 partitions.entry(index).or_default().push(record);
             }
             let bytes_max = BATCH_BYTES_MAX.min(config.max_message_bytes as usize);
+            let deleted = (0..).map(PartitionIndex).zip(deleted.remove(&id).unwrap_or_default());
+            let mut deleted: BTreeMap<_, _> =
+                deleted.filter(|(_, keys)| !keys.is_empty()).collect();
+            for partition in deleted.keys() {
+                partitions.entry(*partition).or_default();
+            }
             divided.extend(partitions.into_iter().map(|(partition, records)| {
                 let topic = image.name.clone();
-                (TransactionPartition { topic, id, partition }, split(records, bytes_max))
+                let deleted = deleted.remove(&partition).unwrap_or_default().into_iter();
+                let batches = Batches { deleted, records: records.into_iter(), bytes_max };
+                (TransactionPartition { topic, id, partition }, batches)
             }));
         }
         Ok(divided)
@@ -321,13 +371,13 @@ impl TransactionalProducer<'_> {
         let now = self.access.clock().now();
         let mut tasks = Tasks::default();
         let mut outcomes = Vec::new();
-        for (TransactionPartition { id, partition, .. }, batches) in partitions {
+        for (TransactionPartition { id, partition, .. }, mut batches) in partitions {
             let access = self.access.clone();
             outcomes.push(tasks.spawn(async move {
                 let topic = access.topic(Operation::Write, id)?;
                 let mut fields = first;
                 let mut end = Offset::ZERO;
-                for records in batches {
+                while let Some(records) = batches.take() {
                     let batch = build(&records, &fields, now);
                     let count = records.len() as i32;
                     fields.base_sequence.0 += count;
@@ -422,23 +472,6 @@ fn take_partitions(records: &mut [Record]) -> BTreeMap<Vec<u8>, BTreeSet<Partiti
         }
     }
     located
-}
-
-/// Only a batch with a single record can be longer than `bytes_max`.
-fn split(records: Vec<Record>, bytes_max: usize) -> Batches {
-    let mut batches = Batches::new();
-    let mut bytes = 0;
-    for record in records {
-        let own = record.bytes() + RECORD_OVERHEAD_BYTES;
-        if let Some(batch) = batches.last_mut().filter(|_| bytes + own <= bytes_max) {
-            batch.push(record);
-            bytes += own;
-        } else {
-            batches.push(vec![record]);
-            bytes = BATCH_HEADER_BYTES + own;
-        }
-    }
-    batches
 }
 
 fn build(records: &[Record], fields: &BatchFields, now: Timestamp) -> Bytes {

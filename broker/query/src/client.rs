@@ -129,23 +129,23 @@ impl Client {
         Ok(Response { ready: Vec::new().into_iter(), chunks: Some(chunks), _memory: None })
     }
 
-    /// Adds the records of a write to `writes`, and returns the number of its rows and its warnings. If it
-    /// fails or is dropped, it adds nothing.
+    /// Adds the records of a write to `writes`, and returns the number of its rows. If it fails or is
+    /// dropped, it adds only its `warnings`.
     pub async fn stage(
         &self,
         prepared: &Arc<Prepared>,
         arguments: Vec<Argument>,
         options: Options,
         writes: &mut Writes,
-    ) -> Result<(u64, Vec<String>), SqlError> {
+        warnings: &mut Vec<String>,
+    ) -> Result<u64, SqlError> {
         let prepared = Arc::clone(prepared);
         let buffered = writes.memory;
         let options = Options { uncommitted: writes.topics(), ..options };
-        let staged = self.call_with_warnings(move |session| {
+        let staged = self.call_with_warnings(warnings, move |session| {
             write::stage(session, &prepared, &arguments, &options, buffered)
         });
-        let (parts, warnings) = staged.await?;
-        writes.add(parts, warnings)
+        writes.add(staged.await?)
     }
 
     /// Checks a `COPY FROM` before its data is sent, and returns the number of its columns.
@@ -160,17 +160,17 @@ impl Client {
         insert: &Insert,
         (data, memory): (Vec<u8>, Vec<Reservation>),
         writes: &mut Writes,
-    ) -> Result<(u64, Vec<String>), SqlError> {
+        warnings: &mut Vec<String>,
+    ) -> Result<u64, SqlError> {
         let mut insert = insert.clone();
         insert.copy.as_mut().expect("the statement is a COPY").data = Some(data);
         let buffered = writes.memory;
-        let staged = self.call_with_warnings(move |session| {
+        let staged = self.call_with_warnings(warnings, move |session| {
             let _memory = memory;
             let prepared = Prepared::new(Statement::Insert(insert), &[]);
             write::stage(session, &prepared, &[], &Options::default(), buffered)
         });
-        let (parts, warnings) = staged.await?;
-        writes.add(parts, warnings)
+        writes.add(staged.await?)
     }
 
     /// Writes all records or none. It continues if the future is dropped, so that no transaction stays open.
@@ -187,25 +187,26 @@ impl Client {
         &self,
         work: impl FnOnce(&mut Session) -> Result<T, Stop> + Send + 'static,
     ) -> Result<T, SqlError> {
-        self.call_with_warnings(work).await.map(|(done, _)| done)
+        self.call_with_warnings(&mut Vec::new(), work).await
     }
 
-    /// Like [`Self::call`], but also returns the warnings among those lines.
+    /// Like [`Self::call`], but collects the warnings among those lines, also if `work` fails.
     async fn call_with_warnings<T: Send + 'static>(
         &self,
+        warnings: &mut Vec<String>,
         work: impl FnOnce(&mut Session) -> Result<T, Stop> + Send + 'static,
-    ) -> Result<(T, Vec<String>), SqlError> {
+    ) -> Result<T, SqlError> {
         let thread = self.reserve_thread().await?;
         let (mut session, mut chunks) = self.session();
         let done = unmetered(|| {
             spawn_blocking(move || {
-                let done = work(&mut session).and_then(|done| session.flush().map(|()| done));
+                let done = work(&mut session);
+                let flushed = session.flush();
                 vltava_sql::free_thread_buffers();
                 drop((session, thread));
-                done
+                done.and_then(|done| flushed.map(|()| done))
             })
         });
-        let mut warnings = Vec::new();
         while let Some(chunk) = chunks.recv().await {
             for line in chunk {
                 if let Line::Warning(warning) = line {
@@ -214,7 +215,7 @@ impl Client {
             }
         }
         match done.await {
-            Ok(Ok(done)) => Ok((done, warnings)),
+            Ok(Ok(done)) => Ok(done),
             Ok(Err(Stop::Failed(error))) => Err(error),
             Ok(Err(Stop::Disconnected | Stop::Repeat(_))) | Err(_) => Err(interrupted()),
         }

@@ -19,6 +19,7 @@ mod sample_cache;
 mod session;
 mod statements;
 mod threads;
+mod write_memory;
 mod writes;
 
 use tokio::sync::{mpsc, watch};

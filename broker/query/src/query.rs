@@ -20,6 +20,7 @@ use super::lookup::{FoundTables, feed};
 use super::place::QueryPlace;
 use super::session::{Session, Stop};
 use super::threads::ThreadedRun;
+use super::write_memory::WriteMemory;
 
 /// `EMIT CHANGES` polls, because a read that waits would hold one of the few connections to another node. It
 /// pauses this many times as long as a poll without records takes, within these bounds.
@@ -55,19 +56,29 @@ pub(super) struct Query {
 }
 
 /// The rows so far of a query whose answer must have all of them.
-#[derive(Default)]
 pub(super) struct KeptRows {
     rows: Vec<Row>,
     bytes: usize,
+    /// The run no longer counts the rows that were taken from it.
+    memory: WriteMemory,
 }
 
 impl KeptRows {
+    pub(super) fn new(memory: WriteMemory) -> Self {
+        Self { rows: Vec::new(), bytes: 0, memory }
+    }
+
     fn add(&mut self, rows: Vec<Row>) -> Result<(), Stop> {
         for row in rows {
-            self.bytes += size_of::<Row>() + row.value.as_ref().map_or(0, |it| it.get().len());
+            let bytes = size_of::<Row>() + row.value.as_ref().map_or(0, |it| it.get().len());
+            self.bytes += bytes;
+            if self.bytes > MEMORY_MAX {
+                return Err(too_much(Span::default()).into());
+            }
+            self.memory.charge(bytes)?;
             self.rows.push(Row { key: None, ..row });
         }
-        if self.bytes > MEMORY_MAX { Err(too_much(Span::default()).into()) } else { Ok(()) }
+        Ok(())
     }
 }
 
@@ -389,6 +400,11 @@ impl Delivery {
 }
 
 impl Finished {
+    /// The memory that it still holds for its run.
+    pub(super) fn reserved_bytes(&self) -> usize {
+        self.memory.0.as_ref().map_or(0, |place| place.bytes)
+    }
+
     /// Sends the answer, of which only the last `rows_max` rows.
     pub(super) fn send(
         self,

@@ -113,6 +113,8 @@ pub(super) struct Session {
     pub(super) secrets: Vec<String>,
     /// The schemas of which it has warned.
     rejected_schemas: BTreeSet<SchemaKey>,
+    /// What [`Self::warn`] has sent.
+    warnings: BTreeSet<String>,
     /// The CPU time that it has charged.
     worked: Duration,
     pub(super) quota: Arc<ClientQuota>,
@@ -154,6 +156,7 @@ impl Session {
             topics: Vec::new(),
             secrets: Vec::new(),
             rejected_schemas: BTreeSet::new(),
+            warnings: BTreeSet::new(),
             worked,
         };
         (session, lines)
@@ -418,6 +421,15 @@ impl Session {
             Err(NoSchema::Unavailable(reason)) => {
                 Err(Stop::failed(format!("cannot get the schema {key}: {reason}"), "try again"))
             }
+        }
+    }
+
+    /// Sends a warning of a write, but only once, because a write may be repeated.
+    pub(super) fn warn(&mut self, warning: String) -> Result<(), Stop> {
+        if self.warnings.insert(warning.clone()) {
+            self.send_owned(Line::Warning(warning))
+        } else {
+            Ok(())
         }
     }
 

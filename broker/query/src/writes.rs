@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use vltava_access::Access;
 use vltava_access::append::NotCommitted;
+use vltava_access::commit::DeletedKeys;
 use vltava_access::commit::conflicts::{CONFLICT, ReadKeys};
 use vltava_base::resources::Reservation;
 use vltava_client::security::random;
@@ -27,7 +28,7 @@ pub struct Writes {
     statements: Vec<Staged>,
     /// The index of the first statement for each topic.
     topics: BTreeMap<TopicId, usize>,
-    /// The memory of all statements, in bytes.
+    /// The [bytes](Staged::bytes) of all statements.
     pub(super) memory: usize,
 }
 
@@ -38,7 +39,13 @@ pub(super) struct Staged {
     /// The partition count with which the keys were located, if the topic is a table.
     pub(super) partition_count: Option<i32>,
     pub(super) records: Vec<Record>,
-    pub(super) memory: Reservation,
+    /// For a `TRUNCATE`: the keys of each partition.
+    pub(super) truncated: Option<Vec<DeletedKeys>>,
+    /// For a `DELETE` by key that counts rows: whether the log has a row for each record.
+    pub(super) had_rows: Option<Vec<bool>>,
+    /// What counts toward the limit of a transaction. That is its memory without the truncated keys.
+    pub(super) bytes: usize,
+    pub(super) _memory: Vec<Reservation>,
     /// `None` if the records do not depend on existing rows.
     pub(super) reads: Option<Box<Reads>>,
 }
@@ -52,7 +59,6 @@ pub(super) struct Reads {
     pub(super) keys: Option<ReadKeys>,
     /// If its transaction has written its table before: the keys that this must not have written.
     pub(super) named: Option<BTreeSet<Vec<u8>>>,
-    pub(super) warnings: Vec<String>,
 }
 
 /// Decides whether a statement is repeated after an error.
@@ -97,54 +103,79 @@ impl Writes {
     /// Rolls back to an earlier [length](Self::len).
     pub fn truncate(&mut self, len: usize) {
         for staged in self.statements.drain(len.min(self.statements.len())..) {
-            self.memory -= staged.memory.amount();
+            self.memory -= staged.bytes;
         }
         self.topics.retain(|_, first| *first < len);
         self.statements.shrink_to(2 * len);
     }
 
-    /// Adds all parts of a statement, or none. Returns the number of its rows, and `warnings` followed by
-    /// those of the parts.
-    pub(super) fn add(
-        &mut self,
-        mut parts: Vec<Staged>,
-        mut warnings: Vec<String>,
-    ) -> Result<(u64, Vec<String>), SqlError> {
+    /// Adds all parts of a statement, or none. Returns the number of its rows.
+    pub(super) fn add(&mut self, mut parts: Vec<Staged>) -> Result<u64, SqlError> {
         for Staged { topic, reads, .. } in &mut parts {
-            let Some(reads) = reads else { continue };
-            warnings.append(&mut reads.warnings);
-            let Some(named) = reads.named.take() else { continue };
-            let earlier = self.statements.iter().filter(|it| it.topic == *topic);
-            let mut keys = earlier.flat_map(|it| &it.records).filter_map(|it| it.key.as_ref());
-            if keys.any(|key| named.contains(key)) {
+            let Some(named) = reads.as_mut().and_then(|it| it.named.take()) else { continue };
+            let has_named_key = |earlier: &Staged| {
+                let mut keys = earlier.records.iter().filter_map(|it| it.key.as_ref());
+                earlier.truncated.is_some() || keys.any(|key| named.contains(key))
+            };
+            if self.statements.iter().filter(|it| it.topic == *topic).any(has_named_key) {
                 let message = "the statement cannot read a row that its transaction has written";
                 let help = "run COMMIT first, or make both changes in one statement";
                 return Err(SqlError::new(Span::default(), message, help)
                     .with_state(SqlState::ActiveSqlTransaction));
             }
         }
-        Ok((parts.into_iter().map(|part| self.push(part)).sum(), warnings))
+        Ok(parts.into_iter().map(|part| self.push(part)).sum())
     }
 
     /// Returns the number of the statement's rows.
     fn push(&mut self, staged: Staged) -> u64 {
-        let rows = staged.reads.as_ref().map_or(staged.records.len() as u64, |it| it.rows);
-        if rows > 0 {
+        let rows = match (&staged.reads, &staged.had_rows) {
+            (Some(reads), _) => reads.rows,
+            (None, Some(had_rows)) => self.count_deleted(&staged, had_rows),
+            (None, None) => staged.records.len() as u64,
+        };
+        let has_effect = staged.truncated.as_ref().map_or(!staged.records.is_empty(), |all| {
+            self.topics.contains_key(&staged.topic) || all.iter().any(|keys| !keys.is_empty())
+        });
+        if has_effect {
             self.topics.entry(staged.topic).or_insert(self.statements.len());
-            self.memory += staged.memory.amount();
+            self.memory += staged.bytes;
             self.statements.push(staged);
         }
         rows
     }
 
-    pub(super) async fn commit(mut self, access: &Access) -> Result<(), SqlError> {
-        let (mut all, mut read) = (Vec::new(), Vec::new());
-        for Staged { topic, partition_count, records, reads, .. } in &mut self.statements {
-            all.push((*topic, *partition_count, std::mem::take(records)));
-            read.extend(reads.take().and_then(|it| it.keys));
+    /// The number of the keys of a `DELETE` that have a row after the earlier statements.
+    fn count_deleted(&self, delete: &Staged, had_rows: &[bool]) -> u64 {
+        let keys = delete.records.iter().map(|it| &it.key);
+        let mut have_rows: BTreeMap<_, _> = keys.zip(had_rows.iter().copied()).collect();
+        for earlier in self.statements.iter().filter(|it| it.topic == delete.topic) {
+            if earlier.truncated.is_some() {
+                have_rows.values_mut().for_each(|has_row| *has_row = false);
+            }
+            for Record { key, value, .. } in &earlier.records {
+                have_rows.entry(key).and_modify(|has_row| *has_row = value.is_some());
+            }
         }
+        have_rows.into_values().map(u64::from).sum()
+    }
+
+    pub(super) async fn commit(mut self, access: &Access) -> Result<(), SqlError> {
+        let (mut all, mut read, mut deleted) = (Vec::new(), Vec::new(), BTreeMap::new());
+        // A `TRUNCATE` replaces the earlier writes to its table.
+        for Staged { topic, partition_count, records, truncated, reads, .. } in
+            self.statements.iter_mut().rev()
+        {
+            if !deleted.contains_key(&*topic) {
+                all.push((*topic, *partition_count, std::mem::take(records)));
+                read.extend(reads.take().and_then(|it| it.keys));
+                deleted.extend(truncated.take().map(|keys| (*topic, keys)));
+            }
+        }
+        all.reverse();
+        read.reverse();
         let producer = access.transactional_producer();
-        Box::pin(producer.commit_unless_changed(all, read)).await.map_err(not_committed)
+        Box::pin(producer.commit_unless_changed(deleted, all, read)).await.map_err(not_committed)
     }
 }
 

@@ -49,6 +49,8 @@ pub(crate) struct Rules {
     pub(crate) has_views: bool,
     /// The constructs that release 1.1 lacks are allowed, such as the functions that return rows.
     pub(crate) allows_third_constructs: bool,
+    /// A `DELETE` by key reports the number of rows that existed, instead of the number of its keys.
+    pub(crate) counts_deleted_rows: bool,
 
     // The plan: its operators, its stores, and the records that it writes.
     /// A value keeps its union branch, its message and its precision, or is rejected. Otherwise, see
@@ -144,6 +146,7 @@ impl Rules {
             sorts_distinct_lists: language >= 3,
             has_views: language >= 3,
             allows_third_constructs: language >= 3,
+            counts_deleted_rows: language >= 3,
 
             preserves_types: plan >= 2,
             distinguishes_quoted_fields: plan >= 2,

@@ -198,6 +198,11 @@ impl<'s> Write<'s> {
         })
     }
 
+    /// Whether it is a `DELETE` by key that must report how many of its keys had rows.
+    pub fn counts_existing_rows(&self) -> bool {
+        matches!(self.rows, Rows::Deleted(_)) && self.target.rules.counts_deleted_rows
+    }
+
     /// Whether its keys contain the id of a schema.
     pub fn has_key_schema(&self) -> bool {
         self.target.key_encoder.is_some() && self.target.key_bytes.is_none()
@@ -485,10 +490,13 @@ impl<'a> Execution<'a> {
 
     fn count(&mut self, record: Record) -> Result<Record, SqlError> {
         self.staging.memory += record.memory();
-        if self.staging.memory <= MEMORY_MAX {
-            return Ok(record);
+        if self.staging.memory > MEMORY_MAX {
+            return Err(too_much(self.write.span));
         }
-        Err(too_much(self.write.span))
+        if let Some(charge) = &self.staging.charge {
+            charge(record.memory())?;
+        }
+        Ok(record)
     }
 }
 
@@ -548,9 +556,14 @@ fn not_null(name: &str, span: Span) -> SqlError {
 
 /// The error for records beyond [`MEMORY_MAX`].
 pub fn too_much(span: Span) -> SqlError {
-    let message = format!("a transaction can write at most {} MiB", MEMORY_MAX >> 20);
-    SqlError::new(span, message, "commit fewer rows at a time")
-        .with_state(SqlState::ProgramLimitExceeded)
+    let message = format!(
+        "a transaction can write at most {} MiB, and each row takes {} bytes besides its data",
+        MEMORY_MAX >> 20,
+        Record::default().memory()
+    );
+    let help = "divide the rows among several transactions, for example by ranges of their keys; to \
+        delete all rows, use TRUNCATE, and to copy a large result, use a materialized view";
+    SqlError::new(span, message, help).with_state(SqlState::ProgramLimitExceeded)
 }
 
 fn failed_at(span: Span) -> impl Fn(Failure) -> SqlError {

@@ -9,6 +9,7 @@
 //! conflict too, because it may commit. So is a range that cannot be read completely.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -27,6 +28,7 @@ use vltava_protocol::record::{BatchHeader, Records};
 use vltava_sql::write::Position;
 use vltava_streams::weighted::planted;
 
+use super::DeletedKeys;
 use crate::Access;
 use crate::append::NotCommitted;
 
@@ -45,6 +47,30 @@ pub struct ReadKeys {
     pub starts: Vec<Offset>,
     /// Each with the record that the statement has seen, if that is known.
     pub keys: BTreeMap<Vec<u8>, Option<Position>>,
+    /// Further keys, which may be millions.
+    pub hashes: KeyHashes,
+}
+
+/// The sorted hashes of some keys. A collision can only cause a needless conflict.
+#[derive(Clone, Debug, Default)]
+pub struct KeyHashes(Vec<u64>);
+
+impl KeyHashes {
+    /// Those of the keys of all partitions.
+    pub fn of(partitions: &[DeletedKeys]) -> Self {
+        let mut hashes = Vec::with_capacity(partitions.iter().map(Vec::len).sum());
+        hashes.extend(partitions.iter().flatten().map(|key| hash(key)));
+        hashes.sort_unstable();
+        Self(hashes)
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        !self.0.is_empty() && self.0.binary_search(&hash(key)).is_ok()
+    }
+}
+
+fn hash(key: &[u8]) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }
 
 /// The search in one topic.
@@ -56,9 +82,10 @@ pub(super) struct Search {
     wanted: Arc<Wanted>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Wanted {
     keys: BTreeMap<Vec<u8>, Option<Position>>,
+    hashes: Vec<KeyHashes>,
     searched_bytes: AtomicUsize,
 }
 
@@ -68,19 +95,23 @@ pub(super) type Appended<'a> = (Producer, &'a [(PartitionId, Offset)]);
 impl Search {
     /// One search for each topic, from the starts of its first statement.
     pub(super) fn all(reads: Vec<ReadKeys>) -> Vec<Self> {
-        let mut topics: BTreeMap<TopicId, (Vec<Offset>, BTreeMap<_, _>)> = BTreeMap::new();
-        for ReadKeys { topic, starts, keys } in reads {
-            let (first, all) = topics.entry(topic).or_insert((starts.clone(), BTreeMap::new()));
+        let mut topics: BTreeMap<TopicId, (Vec<Offset>, Wanted)> = BTreeMap::new();
+        for ReadKeys { topic, starts, keys, hashes } in reads {
+            let (first, all) = topics.entry(topic).or_insert((starts.clone(), Wanted::default()));
             for (first, start) in first.iter_mut().zip(starts) {
                 *first = start.min(*first);
             }
             for (key, seen) in keys {
-                all.entry(key).or_insert(seen);
+                all.keys.entry(key).or_insert(seen);
+            }
+            if !hashes.0.is_empty() {
+                all.hashes.push(hashes);
             }
         }
-        let searches = topics.into_iter().map(|(topic, (next, keys))| {
-            let wanted = Arc::new(Wanted { keys, searched_bytes: AtomicUsize::new(0) });
-            Self { topic, next, wanted }
+        let searches = topics.into_iter().map(|(topic, (next, wanted))| Self {
+            topic,
+            next,
+            wanted: Arc::new(wanted),
         });
         searches.collect()
     }
@@ -210,10 +241,13 @@ impl Wanted {
         }
         for record in Records::new(&payload, header.record_count) {
             let record = record.map_err(|_| UNREADABLE)?;
-            let Some(seen) = record.key.and_then(|key| self.keys.get(key)) else { continue };
+            let Some(key) = record.key else { continue };
             let offset = header.offset_of(record.offset_delta);
-            let is_seen = seen.is_some_and(|it| it.0 == partition && offset <= it.1);
-            if !is_seen && !planted("a missed conflict") {
+            let is_conflict = match self.keys.get(key) {
+                Some(seen) => seen.is_none_or(|it| it.0 != partition || offset > it.1),
+                None => self.hashes.iter().any(|it| it.contains(key)),
+            };
+            if is_conflict && !planted("a missed conflict") {
                 return Err("has got a record with one of the keys");
             }
         }

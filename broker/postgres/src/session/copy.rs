@@ -68,13 +68,13 @@ impl Session {
         let count = wait(&mut self.connection, self.deadline, work).await??;
         self.connection.send(&CopyInResponse::new(0, count as i16, vec![0; count]));
         let Received { data, memory } = self.receive_data().await?;
-        let work =
-            Box::pin(self.client.stage_copy(insert, (data, memory), &mut self.transaction.writes));
-        let (rows, warnings) = wait(&mut self.connection, self.deadline, work).await??;
+        let (writes, mut warnings) = (&mut self.transaction.writes, Vec::new());
+        let work = Box::pin(self.client.stage_copy(insert, (data, memory), writes, &mut warnings));
+        let rows = wait(&mut self.connection, self.deadline, work).await;
         for warning in warnings {
             self.warn(&warning);
         }
-        Ok(rows)
+        Ok(rows??)
     }
 
     /// After an error, the connection ignores the rest of the data.
@@ -107,8 +107,8 @@ impl Session {
         Received { data, memory }: &mut Received,
         more: &[u8],
     ) -> Result<(), SqlError> {
-        const HELP: &str =
-            "divide the rows among several transactions, or write them with `vltava produce`";
+        const HELP: &str = "divide the data into smaller parts, for example with `split -l 10000`, and \
+            copy each part in its own transaction";
         let length = data.len() + more.len();
         if length > MEMORY_MAX {
             let message = format!("a transaction can write at most {} MiB", MEMORY_MAX >> 20);

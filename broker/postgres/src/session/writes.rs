@@ -44,12 +44,13 @@ impl Session {
         arguments: Vec<Argument>,
     ) -> Result<u64, Stop> {
         let (options, writes) = (self.settings.options(), &mut self.transaction.writes);
-        let work = Box::pin(self.client.stage(prepared, arguments, options, writes));
-        let (rows, warnings) = wait(&mut self.connection, self.deadline, work).await??;
+        let mut warnings = Vec::new();
+        let work = Box::pin(self.client.stage(prepared, arguments, options, writes, &mut warnings));
+        let rows = wait(&mut self.connection, self.deadline, work).await;
         for warning in warnings {
             self.warn(&warning);
         }
-        Ok(rows)
+        Ok(rows??)
     }
 
     /// Sends the tag that has waited, if there is one. Its statement can then no longer be repeated.

@@ -6,20 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use vltava_access::commit::conflicts::ReadKeys;
+use vltava_access::commit::DeletedKeys;
+use vltava_access::commit::conflicts::{KeyHashes, ReadKeys};
 use vltava_protocol::ids::TopicId;
 use vltava_schemas::MessageId;
 use vltava_sql::run::{Mode, Row};
 use vltava_sql::write::{Encoders, Position, Record, Selection, Staging, Write};
-use vltava_sql::{Argument, Input, Plan, SqlState};
+use vltava_sql::{Argument, Input, Plan, Span, SqlState};
 use vltava_streams::Encoder;
 
 use super::Runner;
 use crate::cursor::Cursor;
-use crate::existing::{has_row, read_records};
+use crate::existing::{has_row, keys_of_rows, read_records};
 use crate::lookup::find_tables;
 use crate::query::{Delivery, Finished, KeptRows, Query};
 use crate::session::Stop;
+use crate::write_memory::WriteMemory;
 use crate::writes::Reads;
 
 /// How long a statement waits for open transactions, and for the statements that write its topics.
@@ -28,6 +30,10 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const ROWS_PER_STEP: usize = 512;
 /// The most schemas of the records that a statement updates.
 const SCHEMAS_MAX: usize = 100;
+/// An estimate of the memory for a key that a statement has read, without its bytes.
+pub(super) const READ_KEY_BYTES: usize = 96;
+/// After its query, a statement keeps one part in this many of the query's memory for reading records.
+const READS_PART: usize = 4;
 
 /// What an execution works with.
 #[derive(Clone, Copy)]
@@ -35,6 +41,7 @@ struct Bound<'b> {
     write: &'b Write<'b>,
     selection: &'b Selection<'b>,
     arguments: &'b [Argument],
+    memory: &'b WriteMemory,
 }
 
 /// The records of a statement, and the keys that it has read.
@@ -52,6 +59,7 @@ impl Runner<'_> {
         topic: TopicId,
         arguments: &[Argument],
         staging: &mut Staging,
+        memory: &WriteMemory,
     ) -> Result<(Vec<Record>, Reads), Stop> {
         let now = staging.now;
         let selection = &self.bind(&|topics| write.select(arguments, now, topics))?;
@@ -65,16 +73,17 @@ impl Runner<'_> {
             reads.named =
                 self.session.prepare(|| write.named_keys(selection, arguments, staging))?;
         }
-        for input in &plan.reads {
-            let is_named = input.topic == name && reads.named.is_some();
-            reads.warnings.extend(self.await_committed(input, is_named.then_some(topic))?);
+        for Input { topic: input, span, .. } in &plan.reads {
+            let is_named = input == name && reads.named.is_some();
+            self.await_committed(input, *span, is_named.then_some(topic))?;
         }
         let starts = reads_itself.then(|| Cursor::open(self.session, name, None)).transpose()?;
         // This keeps the memory of the query until its rows are records.
-        let (mut finished, found) = self.run_for_write(plan, name)?;
-        reads.warnings.append(&mut finished.answer.warnings);
+        let (mut finished, found) = self.run_for_write(plan, name, memory)?;
+        memory.credit(finished.reserved_bytes() - finished.reserved_bytes() / READS_PART);
+        finished.answer.warnings.drain(..).try_for_each(|it| self.session.warn(it))?;
         let rows = std::mem::take(&mut finished.answer.rows);
-        let bound = Bound { write, selection, arguments };
+        let bound = Bound { write, selection, arguments, memory };
         let Changes { records, keys } = if write.changes_rows() {
             self.change_rows(bound, rows, found, staging)?
         } else {
@@ -87,24 +96,43 @@ impl Runner<'_> {
             named.extend(keys.keys().cloned());
         }
         let starts = starts.filter(|_| !keys.is_empty());
-        reads.keys = starts.map(|cursor| ReadKeys { topic, starts: cursor.ends(), keys });
+        let hashes = KeyHashes::default();
+        reads.keys = starts.map(|cursor| ReadKeys { topic, starts: cursor.ends(), keys, hashes });
         Ok((records, reads))
+    }
+
+    /// Returns the keys that a `TRUNCATE` deletes in each partition, their memory, and what they depend on.
+    pub(super) fn read_for_truncate(
+        &mut self,
+        name: &str,
+        topic: TopicId,
+        memory: &WriteMemory,
+    ) -> Result<(Vec<DeletedKeys>, usize, Reads), Stop> {
+        // It replaces what its transaction has written to the table, so it need not see that.
+        self.await_committed(name, Span::default(), Some(topic))?;
+        let mut cursor = Cursor::open(self.session, name, None)?;
+        let starts = cursor.ends();
+        let (deleted, bytes) = keys_of_rows(self.session, name, &mut cursor, memory)?;
+        let hashes = self.session.work_long(|| KeyHashes::of(&deleted))?;
+        let keys = Some(ReadKeys { topic, starts, keys: BTreeMap::new(), hashes });
+        Ok((deleted, bytes, Reads { keys, ..Reads::default() }))
     }
 
     /// Waits as `FLUSH` does, because an open transaction hides the later records of all producers. Fails if
     /// the client's transaction has written the input or a topic before it, other than `allowed`.
     fn await_committed(
         &mut self,
-        Input { topic, span, .. }: &Input,
+        topic: &str,
+        span: Span,
         allowed: Option<TopicId>,
-    ) -> Result<Vec<String>, Stop> {
+    ) -> Result<(), Stop> {
         if self.topics.is_computed(topic) {
-            return Ok(Vec::new());
+            return Ok(());
         }
-        self.session.begin_reading(topic, *span)?;
+        self.session.begin_reading(topic, span)?;
         let mut uncommitted = self.uncommitted().to_vec();
         uncommitted.retain(|it| Some(*it) != allowed);
-        let (topics, skips_errors) = ([topic.as_str()], self.tolerance.skips_errors);
+        let (topics, skips_errors) = ([topic], self.tolerance.skips_errors);
         let flush = self.session.access().flush(&topics, skips_errors, &uncommitted);
         let flushed = self.session.wait(async { tokio::time::timeout(WAIT_MAX, flush).await })?;
         let flushed = flushed.map_err(|_| {
@@ -115,7 +143,7 @@ impl Runner<'_> {
             let help = "see `vltava txn list` and `vltava doctor`; FLUSH waits without a limit";
             Stop::failed_with(SqlState::ObjectNotInPrerequisiteState, message, help)
         });
-        Ok(flushed??)
+        flushed??.into_iter().try_for_each(|warning| self.session.warn(warning))
     }
 
     /// Also returns the records that the index of the written `table` has provided.
@@ -123,19 +151,22 @@ impl Runner<'_> {
         &mut self,
         plan: &Plan,
         table: &str,
+        memory: &WriteMemory,
     ) -> Result<(Finished, BTreeMap<Position, Record>), Stop> {
         let skips_errors = self.tolerance.skips_errors;
         let mut looked_up = BTreeMap::new();
         let finished = Query::complete(self.session, plan.clone(), |session, plan| {
             // The transactions that are still open began after the statement, so they need no warning.
             let found = find_tables(session, plan)?;
-            let records = found.get(table).into_iter().flat_map(|it| &it.records);
-            looked_up
-                .extend(records.map(|it| ((it.partition, it.offset), Record::of(&it.record()))));
+            for found in found.get(table).into_iter().flat_map(|it| &it.records) {
+                let record = Record::of(&found.record());
+                memory.charge(record.memory())?;
+                looked_up.insert((found.partition, found.offset), record);
+            }
             let (topics, mode) = (&self.topics, Mode::Answer);
             let mut query = Query::start(session, topics, plan, mode, usize::MAX, None, found)?;
             query.delivery = Some(Delivery { skips_errors, change_fields: None });
-            query.kept = Some(KeptRows::default());
+            query.kept = Some(KeptRows::new(memory.clone()));
             Ok(query)
         })?;
         Ok((finished, looked_up))
@@ -144,7 +175,7 @@ impl Runner<'_> {
     /// With `has_read_keys`, a row may replace the one from which it was computed.
     fn insert_rows(
         &mut self,
-        Bound { write, selection, arguments }: Bound<'_>,
+        Bound { write, selection, arguments, memory }: Bound<'_>,
         rows: &[Row],
         has_read_keys: bool,
         staging: &mut Staging,
@@ -154,14 +185,15 @@ impl Runner<'_> {
             let work = || write.inserted(selection, rows, arguments, staging);
             records.extend(self.session.work_long(work)??);
         }
-        let keys = records.iter().filter(|_| has_read_keys).filter_map(|it| it.key.clone());
+        let read = if has_read_keys { records.as_slice() } else { &[] };
+        let keys = copy_keys(read, memory)?.into_iter();
         let keys = keys.map(|key| (key, None)).collect();
         Ok(Changes { records, keys })
     }
 
     fn change_rows(
         &mut self,
-        Bound { write, selection, arguments }: Bound<'_>,
+        Bound { write, selection, arguments, memory }: Bound<'_>,
         rows: Vec<Row>,
         found: BTreeMap<Position, Record>,
         staging: &mut Staging,
@@ -172,9 +204,9 @@ impl Runner<'_> {
             placed.collect::<Result<BTreeMap<_, _>, _>>()
         })??;
         let positions: Vec<_> = rows.keys().copied().collect();
-        let old = read_records(self.session, write, &positions, found)?;
+        let old = read_records(self.session, write, &positions, found, memory)?;
         let encoders = self.encoders_of(write, &old)?;
-        let keys = old.iter().filter_map(|it| it.key.clone());
+        let keys = copy_keys(&old, memory)?.into_iter();
         let keys = keys.zip(positions.into_iter().map(Some)).collect();
         let mut changes = Changes { records: Vec::new(), keys };
         let mut pairs = rows.into_values().zip(old).peekable();
@@ -185,15 +217,20 @@ impl Runner<'_> {
             changes.records.extend(self.session.work_long(work)??);
         }
         if write.makes_keys() {
-            self.move_rows(write.topic(), &mut changes)?;
+            self.move_rows(write.topic(), &mut changes, memory)?;
         }
         Ok(changes)
     }
 
     /// Deletes the keys that an update has left, and checks that its new keys are free.
-    fn move_rows(&mut self, table: &str, changes: &mut Changes) -> Result<(), Stop> {
+    fn move_rows(
+        &mut self,
+        table: &str,
+        changes: &mut Changes,
+        memory: &WriteMemory,
+    ) -> Result<(), Stop> {
         let Changes { records, keys } = changes;
-        let new: BTreeSet<_> = records.iter().filter_map(|it| it.key.clone()).collect();
+        let new: BTreeSet<_> = copy_keys(records, memory)?.into_iter().collect();
         let added: BTreeSet<_> =
             new.iter().filter(|key| !keys.contains_key(*key)).cloned().collect();
         if new.len() < records.len() || has_row(self.session, table, &added)? {
@@ -226,4 +263,11 @@ impl Runner<'_> {
         }
         Ok(encoders)
     }
+}
+
+/// Copies the keys of some records for a map or a set.
+fn copy_keys(records: &[Record], memory: &WriteMemory) -> Result<Vec<Vec<u8>>, Stop> {
+    let keys = || records.iter().filter_map(|it| it.key.as_ref());
+    memory.charge(keys().map(|key| key.len() + READ_KEY_BYTES).sum())?;
+    Ok(keys().cloned().collect())
 }

@@ -3,12 +3,9 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::Instant;
 use vltava_access::append::RECORD_OVERHEAD_BYTES;
 use vltava_access::visible::is_protected;
-use vltava_base::resources::Use;
 use vltava_client::security::random;
 use vltava_findings::text::plural;
 use vltava_metadata::quotas::QuotaKey;
@@ -23,19 +20,19 @@ use vltava_sql::write::{Record, Staging, Write};
 use vltava_sql::{Argument, Catalog, Span, SqlError, SqlState};
 
 use super::prepared::{Execution, Options, Prepared};
+use super::reading::READ_KEY_BYTES;
 use super::{Runner, unprotected};
 use crate::cursor::Cursor;
 use crate::locate::locate;
 use crate::sample_cache::SampleKey;
-use crate::session::{ADMISSION_WAIT, Session, Stop};
+use crate::session::{Session, Stop};
+use crate::write_memory::WriteMemory;
 use crate::writes::{Retries, Staged, Writes};
 
 /// The newest records of a table whose keys are checked.
 const CHECKED_RECORDS: u64 = 100;
-/// Larger records do not wait for memory, because they already take it.
-const WAITING_BYTES_MAX: usize = 256 << 10;
-/// An estimate of the memory for a key that a statement has read, without its bytes.
-const READ_KEY_BYTES: usize = 96;
+const TRUNCATE_HELP: &str = "end other queries, or raise memory.bytes; otherwise, delete the rows by \
+    ranges of their keys, each range in its own transaction";
 
 /// Computes the records for each table of a statement. `buffered` is the memory of the transaction's earlier
 /// statements.
@@ -76,18 +73,26 @@ impl Runner<'_> {
 
     /// Runs a statement as its own transaction.
     pub(super) fn write(&mut self, statement: &Statement) -> Result<(), Stop> {
+        let written = self.write_until_committed(statement);
+        if written.is_err() {
+            // The warnings may explain the error.
+            _ = self.session.flush();
+        }
+        written
+    }
+
+    fn write_until_committed(&mut self, statement: &Statement) -> Result<(), Stop> {
         let mut retries = Retries::default();
         loop {
             let parts = self.stage_all(statement, &[], 0)?;
-            let reads = parts.iter().any(|it| it.reads.is_some());
+            let counts_rows = parts.iter().any(|it| it.reads.is_some() || it.had_rows.is_some());
             let mut writes = Writes::default();
-            let (rows, warnings) = writes.add(parts, Vec::new())?;
+            let rows = writes.add(parts)?;
             if let Err(error) = self.session.complete(writes.commit(self.session.access()))? {
                 self.session.sleep(retries.pause_after(error)?)?;
                 continue;
             }
-            warnings.into_iter().try_for_each(|it| self.session.send_owned(Line::Warning(it)))?;
-            return self.say(summary(statement, rows, reads));
+            return self.say(summary(statement, rows, counts_rows));
         }
     }
 
@@ -100,9 +105,14 @@ impl Runner<'_> {
     ) -> Result<Vec<Staged>, Stop> {
         let (mut parts, mut retries) = (Vec::new(), Retries::default());
         while let Some(part) = statement.writes().get(parts.len()) {
-            match self.stage(part, arguments, buffered) {
+            let staged = if matches!(statement, Statement::Truncate(_)) {
+                self.stage_truncate(part)
+            } else {
+                self.stage(part, arguments, buffered)
+            };
+            match staged {
                 Ok(staged) => {
-                    buffered += staged.memory.amount();
+                    buffered += staged.bytes;
                     parts.push(staged);
                 }
                 Err(Stop::Failed(error)) => self.session.sleep(retries.pause_after(error)?)?,
@@ -129,20 +139,12 @@ impl Runner<'_> {
         }
     }
 
-    fn stage(
-        &mut self,
-        statement: &Statement,
-        arguments: &[Argument],
-        buffered: usize,
-    ) -> Result<Staged, Stop> {
+    /// Checks the permission to write a topic, and returns its id and its partition count.
+    fn written_topic(&self, name: &str) -> Result<(TopicId, i32), SqlError> {
         let failed = |message: String, help: &str, state| {
             SqlError::new(Span::default(), message, help).with_state(state)
         };
-        self.session.await_quota(QuotaKey::ProducerByteRate)?;
-        let write = self.bind_write(statement)?;
-        let access = self.session.access().clone();
-        let name = write.topic();
-        let topic = access.topic(Operation::Write, name).map_err(|code| {
+        let topic = self.session.access().topic(Operation::Write, name).map_err(|code| {
             if code == ErrorCode::InvalidTopicException {
                 let message = format!("{name} belongs to a materialized view");
                 return failed(message, "write to another topic", SqlState::WrongObjectType);
@@ -157,13 +159,28 @@ impl Runner<'_> {
         })?;
         let deleted = |_| failed(format!("{name} was deleted"), "", SqlState::UndefinedTable);
         let image = topic.image().map_err(deleted)?;
-        let topic = image.id;
-        let staging = &mut Staging::new(access.clock().now(), random(), buffered);
+        Ok((image.id, image.partitions.len() as i32))
+    }
+
+    fn stage(
+        &mut self,
+        statement: &Statement,
+        arguments: &[Argument],
+        buffered: usize,
+    ) -> Result<Staged, Stop> {
+        self.session.await_quota(QuotaKey::ProducerByteRate)?;
+        let write = self.bind_write(statement)?;
+        let (topic, count) = self.written_topic(write.topic())?;
+        let memory = WriteMemory::new(self.session);
+        let staging = &mut Staging::new(self.session.access().clock().now(), random(), buffered);
+        let charged = memory.clone();
+        staging.charge = Some(Arc::new(move |bytes| charged.charge(bytes)));
         if write.makes_keys() {
             self.check_written_keys(&write, topic)?;
         }
         let (mut records, reads) = if write.reads() {
-            let (records, reads) = self.read_for_write(&write, topic, arguments, staging)?;
+            let (records, reads) =
+                self.read_for_write(&write, topic, arguments, staging, &memory)?;
             (records, Some(Box::new(reads)))
         } else {
             (self.session.prepare(|| write.records(arguments, staging))??, None)
@@ -177,24 +194,57 @@ impl Runner<'_> {
         });
         let bytes =
             size_of::<Staged>() + read_bytes + records.iter().map(Record::memory).sum::<usize>();
-        let wait = if bytes <= WAITING_BYTES_MAX { ADMISSION_WAIT } else { Duration::ZERO };
-        let pool = access.memory(Use::Queries);
-        let memory = self.session.wait(pool.reserve(bytes, Instant::now() + wait))?;
-        let memory = memory.map_err(|exhausted| {
-            let message =
-                format!("open queries and transactions hold the memory: {exhausted} bytes");
-            failed(message, "commit fewer rows at a time, or try again", SqlState::OutOfMemory)
-        })?;
-        let count = image.partitions.len() as i32;
+        let memory = memory.keep(self.session, bytes)?;
         let may_be_elsewhere = count > 1 && !write.has_new_keys() || write.has_key_schema();
-        if write.is_table() && may_be_elsewhere {
-            locate(self.session, &write, count, &mut records)?;
+        let mut had_rows = None;
+        if write.is_table() && may_be_elsewhere || write.counts_existing_rows() {
+            let found = locate(self.session, &write, count, &mut records)?;
+            had_rows = write.counts_existing_rows().then_some(found);
         }
         let written =
             |it: &Record| (it.bytes() + RECORD_OVERHEAD_BYTES) * it.partitions.len().max(1);
         self.session.charge_write(records.iter().map(written).sum());
         let partition_count = write.is_table().then_some(count);
-        Ok(Staged { topic, partition_count, records, memory, reads })
+        Ok(Staged {
+            topic,
+            partition_count,
+            records,
+            truncated: None,
+            had_rows,
+            bytes,
+            _memory: memory,
+            reads,
+        })
+    }
+
+    /// Stages one table of a `TRUNCATE`. Only the memory of its user bounds the keys.
+    fn stage_truncate(&mut self, statement: &Statement) -> Result<Staged, Stop> {
+        self.session.await_quota(QuotaKey::ProducerByteRate)?;
+        let write = self.bind_write(statement)?;
+        let (topic, _) = self.written_topic(write.topic())?;
+        let with_help = |stop: Stop| match stop {
+            Stop::Failed(error) if error.state == SqlState::OutOfMemory => {
+                Stop::Failed(SqlError { help: TRUNCATE_HELP.to_owned(), ..error })
+            }
+            other => other,
+        };
+        let memory = WriteMemory::new(self.session);
+        let (keys, key_bytes, reads) =
+            self.read_for_truncate(write.topic(), topic, &memory).map_err(with_help)?;
+        let bytes = size_of::<Staged>() + size_of_val(keys.as_slice());
+        let memory = memory.keep(self.session, bytes + key_bytes).map_err(with_help)?;
+        let written = keys.iter().flatten().map(|key| key.len() + RECORD_OVERHEAD_BYTES);
+        self.session.charge_write(written.sum());
+        Ok(Staged {
+            topic,
+            partition_count: Some(keys.len() as i32),
+            records: Vec::new(),
+            truncated: Some(keys),
+            had_rows: None,
+            bytes,
+            _memory: memory,
+            reads: Some(Box::new(reads)),
+        })
     }
 
     /// Checks that the rows of a table have the keys that a statement makes.
@@ -291,12 +341,13 @@ impl Runner<'_> {
     }
 }
 
-fn summary(statement: &Statement, rows: u64, reads: bool) -> String {
+fn summary(statement: &Statement, rows: u64, counts_rows: bool) -> String {
     match statement {
         Statement::Insert(_) | Statement::InsertQuery(_) => {
             format!("{} inserted", plural(rows, "row"))
         }
         Statement::Update(_) => format!("{} updated", plural(rows, "row")),
-        _ => format!("{} deleted", plural(rows, if reads { "row" } else { "key" })),
+        Statement::Truncate(all) => format!("{} truncated", plural(all.len() as u64, "table")),
+        _ => format!("{} deleted", plural(rows, if counts_rows { "row" } else { "key" })),
     }
 }

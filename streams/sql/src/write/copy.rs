@@ -2,7 +2,7 @@
 //!
 //! A library for CSV would not do: it does not report the quotes that distinguish a text from NULL.
 
-use super::{Execution, Record, Staging, Write};
+use super::{Execution, MEMORY_MAX, Record, Staging, Write};
 use crate::ast::{CopyFormat, CopyHeader, CopyInput, CopyOptions, Expr, ExprKind};
 use crate::error::{Span, SqlError, SqlState};
 use crate::value::with_arena;
@@ -56,7 +56,14 @@ impl Write<'_> {
         };
         match read() {
             Ok(()) => Ok(records),
-            Err(error) => {
+            Err(mut error) => {
+                if staging.memory > MEMORY_MAX {
+                    error.help = format!(
+                        "only the first {} rows fit, so divide the data into smaller parts, for \
+                         example with `split -l`, and copy each part in its own transaction",
+                        records.len()
+                    );
+                }
                 let message = format!("line {} of the data: {}", reader.line, error.message);
                 Err(SqlError { span: Span::default(), message, ..error })
             }

@@ -1,17 +1,25 @@
 //! What a statement needs to compute its records, besides its text.
 
+use std::sync::Arc;
+
 use sha2::{Digest, Sha256};
 use vltava_streams::Timestamp;
 
+use crate::error::SqlError;
 use crate::value::Arena;
 
+/// Reserves this many further bytes, or fails.
+type Charge = Arc<dyn Fn(usize) -> Result<(), SqlError> + Send + Sync>;
+
 /// The time, the randomness and the memory of a statement that writes.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Staging {
     /// The value of `now()`.
     pub now: Timestamp,
     /// The memory of the transaction's records so far.
     pub(super) memory: usize,
+    /// It is called for each new record.
+    pub charge: Option<Charge>,
     seed: [u8; 16],
     uuids: u64,
 }
@@ -20,7 +28,7 @@ impl Staging {
     /// Each execution needs its own random `seed`. `buffered` is the memory of the transaction's earlier
     /// records.
     pub fn new(now: Timestamp, seed: [u8; 16], buffered: usize) -> Self {
-        Self { now, memory: buffered, seed, uuids: 0 }
+        Self { now, memory: buffered, charge: None, seed, uuids: 0 }
     }
 
     /// The digits of a new UUID of version 4.

@@ -197,6 +197,9 @@ fn only_a_materialized_view_changes_its_topic(broker: &Broker) -> Tested {
         assert_eq!(produced.error_code, ErrorCode::InvalidTopicException.code());
         assert!(requests::delete_topic(&mut kafka, topic).is_err());
     }
+    // A producer would wait for an unknown topic.
+    let metadata = kafka.call(12, &requests::metadata_request(&["own_v"]))?;
+    assert_eq!(metadata.topics[0].error_code, ErrorCode::InvalidTopicException.code());
     let more =
         CreatePartitionsTopic::default().with_name(requests::topic_name("own_m")).with_count(9);
     let more = CreatePartitionsRequest::default().with_topics(vec![more.with_assignments(None)]);

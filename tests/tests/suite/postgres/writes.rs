@@ -17,6 +17,7 @@ use vltava_tests::harness::{
 
 use super::sessions::{
     TIMEOUT, check_detected, code, connect, connect_with_notices, hold_row, log_in, options, run,
+    used_bytes,
 };
 use crate::suite::BINARY;
 use crate::suite::databases::server::{Kind, Server};
@@ -30,10 +31,12 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(broker, update_waits_for_the_rows_that_a_transaction_hides).takes(2, 30);
     suite.add_with(broker, update_keeps_other_fields_headers_and_key_bytes);
     suite.add_with(broker, statement_cannot_read_the_writes_of_its_transaction);
+    suite.add_with(broker, delete_by_key_counts_the_rows_that_existed).takes(2, 30);
     suite.add_with(broker, write_passes_on_the_warnings_of_its_query);
     suite.add_with(broker, write_that_reads_needs_both_permissions);
     suite.add_with(broker, seed_is_loaded_and_replaced_in_one_transaction).takes(4, 60);
     suite.add(concurrent_updates_and_a_producer_lose_nothing).takes(8, 100);
+    suite.add(only_the_memory_of_its_user_bounds_a_truncate).takes(8, 100);
     suite.add(missed_conflict_is_detected).takes(2, 30);
 }
 
@@ -138,7 +141,9 @@ fn random_write(random: &mut ChaCha8Rng, table: &str, ids: &[String], fresh: u32
         &format!("UPDATE {table} t SET n = o.n + {k} FROM {other} o WHERE o.id = t.id"),
         &format!("DELETE FROM {table} t WHERE {condition}"),
         &format!("DELETE FROM {table} t USING {other} o WHERE o.n = t.n AND o.n > {k}"),
+        &format!("DELETE FROM {table} WHERE id IN ({a}, {b}, {fresh})"),
         &format!("TRUNCATE {table}; {copy}"),
+        &format!("{values}; TRUNCATE {table}; {copy}"),
         &format!(
             "INSERT INTO {table} SELECT {fresh}, count(*), max(s) FROM {table} t WHERE {condition}"
         ),
@@ -183,6 +188,7 @@ fn commit_fails_if_another_writer_was_first(broker: &Broker) -> Tested {
         (update, "UPDATE @ SET n = 5 WHERE id = 2", "0"),
         (update, "DELETE FROM @ WHERE id = 1", "40001"),
         ("DELETE FROM @ WHERE n = 0", update, "40001"),
+        ("TRUNCATE @", update, "40001"),
         ("INSERT INTO @ SELECT id, n + 1 FROM @", update, "40001"),
         ("UPDATE @ SET id = 3 WHERE id = 1", "INSERT INTO @ VALUES (3, 0)", "40001"),
     ] {
@@ -203,6 +209,12 @@ fn commit_fails_if_another_writer_was_first(broker: &Broker) -> Tested {
     let mut open = Vec::new();
     check(update, &mut || hold_row(broker, &topic, 0).map(|it| open.push(it)), "40001")?;
     open[0].abort_transaction(TIMEOUT)?;
+
+    // A row that is new since a `TRUNCATE` stays.
+    run(&mut client, &named("BEGIN; TRUNCATE @"))?;
+    run(&mut other, &named("INSERT INTO @ VALUES (22, 0)"))?;
+    run(&mut client, &named("INSERT INTO @ VALUES (21, 0); COMMIT"))?;
+    assert_eq!(run(&mut client, &named("SELECT id FROM @ ORDER BY id"))?, ["21", "22"]);
 
     run(&mut client, &named(&format!("BEGIN; {update}")))?;
     requests::delete_topic(&mut kafka, &topic)?;
@@ -256,6 +268,7 @@ fn statement_cannot_read_the_writes_of_its_transaction(broker: &Broker) -> Teste
         ("UPDATE @ SET n = 0 WHERE id = 1 AND n = 99", "25001"),
         ("UPDATE @ SET n = (SELECT sum(n) FROM @) WHERE id = 2", "25001"),
         ("DELETE FROM @ WHERE n = 99", "25001"),
+        ("TRUNCATE @; UPDATE @ SET n = 0 WHERE id = 2", "25001"),
         ("INSERT INTO @ SELECT id + 5, n FROM @", "25001"),
     ] {
         let text = format!("UPDATE @ SET n = n + 1 WHERE id = 1; {second}").replace('@', &table);
@@ -269,15 +282,47 @@ fn statement_cannot_read_the_writes_of_its_transaction(broker: &Broker) -> Teste
     Ok(())
 }
 
+fn delete_by_key_counts_the_rows_that_existed(broker: &Broker) -> Tested {
+    let ((_, mut client), mut kafka) = (log_in(broker)?, RawClient::connect(broker.bootstrap())?);
+    for (partitions, index) in [(1, ""), (2, ""), (2, "CREATE INDEX ON @")] {
+        let topic = requests::create_topic(&mut kafka, "counted", partitions, &[])?;
+        let named = |text: &str| {
+            text.replace('-', "DELETE FROM @ WHERE id IN ").replace('@', &format!("\"{topic}\""))
+        };
+        run(&mut client, &named(&format!("CREATE TABLE @ (id int PRIMARY KEY); {index}")))?;
+        for (text, expected) in [
+            ("INSERT INTO @ VALUES (1), (2), (3)", "3"),
+            ("-(1, 1, 9)", "1"),
+            ("-(1)", "0"),
+            ("INSERT INTO @ VALUES (4); -(2, 4); -(2, 4)", "1 2 0"),
+            ("BEGIN; TRUNCATE @; INSERT INTO @ VALUES (5); -(3, 5); ROLLBACK", "0 0 1 1 0"),
+            ("SET LOCAL vltava.dialect = 2; -(8, 9)", "0 2"),
+        ] {
+            assert_eq!(outcome(&mut client, &named(text)), expected, "{text}; {index}");
+        }
+        // Another transaction must not hide a row that the client has just committed.
+        let producer = hold_row(broker, &topic, 0)?;
+        run(&mut client, &named("INSERT INTO @ VALUES (4), (5), (6), (7)"))?;
+        assert_eq!(outcome(&mut client, &named("-(3, 4, 5, 6, 7, 8)")), "5");
+        producer.abort_transaction(TIMEOUT)?;
+    }
+    Ok(())
+}
+
 fn write_passes_on_the_warnings_of_its_query(broker: &Broker) -> Tested {
     let (user, _) = log_in(broker)?;
     let (mut client, notices) = connect_with_notices(broker, &user)?;
     run(&mut client, "CREATE TABLE long_keys (id text PRIMARY KEY, n int)")?;
     run(&mut client, "CREATE INDEX ON long_keys")?;
     // The key is too long for a lookup.
-    run(&mut client, &format!("UPDATE long_keys SET n = 1 WHERE id = '{}'", "k".repeat(9000)))?;
-    let notices: String = notices.try_iter().collect();
-    assert!(notices.contains("the query scans long_keys"), "{notices}");
+    let condition = format!("id IN ('a', '{}')", "k".repeat(9000));
+    run(&mut client, "INSERT INTO long_keys VALUES ('a', 0)")?;
+    for (value, expected) in [("1 / n", "22012"), ("1", "1")] {
+        let update = format!("UPDATE long_keys SET n = {value} WHERE {condition}");
+        assert_eq!(outcome(&mut client, &update), expected);
+        let notices: String = notices.try_iter().collect();
+        assert!(notices.contains("the query scans long_keys"), "{value}: {notices}");
+    }
     Ok(())
 }
 
@@ -292,6 +337,7 @@ fn write_that_reads_needs_both_permissions(broker: &Broker) -> Tested {
         for text in [
             "UPDATE guarded SET n = 2",
             "TRUNCATE guarded",
+            "DELETE FROM guarded WHERE _key = 'k'",
             "INSERT INTO guarded SELECT n FROM guarded",
         ] {
             assert_eq!(outcome(&mut client, text), "42501", "{text}");
@@ -320,6 +366,41 @@ fn seed_is_loaded_and_replaced_in_one_transaction(broker: &Broker) -> Tested {
     let large = "INSERT INTO large SELECT repeat('x', 900000 + id) FROM seed WHERE id < 20";
     assert_eq!(outcome(&mut client, large), "54000");
     Ok(())
+}
+
+/// A user of the smallest node has 20 MiB, and a query takes 14 MiB of those.
+fn only_the_memory_of_its_user_bounds_a_truncate() -> Tested {
+    const MIB: f64 = 1_048_576.0;
+    let broker = Broker::start(options().set("memory.bytes", &(256 << 20).to_string()))?;
+    let ((_, mut client), mut kafka) = (log_in(&broker)?, RawClient::connect(broker.bootstrap())?);
+    let topic = create_table(&broker, &mut client)?;
+    let named = |text: &str| text.replace('@', &format!("\"{topic}\""));
+    let mut fill = |batches: i32, rows: i32, width: usize| {
+        (0..batches).try_for_each(|number| {
+            let mut batch = RawBatch::of(rows, now_ms());
+            for (id, record) in (number * rows..).zip(&mut batch.records) {
+                let key = format!("{id:0width$}");
+                (record.key, record.value) = (Some(key.into()), Some(b"{}".into()));
+            }
+            produce(&mut kafka, &topic, number % 2, &batch)
+        })
+    };
+    // The rows of this query take 9 MiB, and would fit into a transaction.
+    run(&mut client, "CREATE TABLE notes (note text)")?;
+    let wide = "INSERT INTO notes SELECT repeat('x', 100000 + id) FROM @, generate_series(1, 45) g";
+    assert_eq!(outcome(&mut client, &named(wide)), "53200");
+
+    // The tombstones would not fit into a transaction as records. The keys stay charged until the commit.
+    fill(8, 10_000, 6)?;
+    run(&mut client, &named("BEGIN; TRUNCATE @"))?;
+    assert!(used_bytes(&broker, "queries")? > 4.0 * MIB);
+    run(&mut client, "COMMIT")?;
+    assert_eq!(run(&mut client, &named("SELECT count(*) FROM @"))?, ["0"]);
+
+    fill(24, 900, 1_000)?;
+    let error = client.batch_execute(&named("TRUNCATE @")).expect_err("the keys take 21 MiB");
+    assert!(format!("{error:?}").contains("by ranges of their keys"), "{error:?}");
+    eventually("the memory is returned", || Ok(used_bytes(&broker, "queries")? < 1.0))
 }
 
 fn concurrent_updates_and_a_producer_lose_nothing() -> Tested {
