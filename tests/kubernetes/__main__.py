@@ -34,7 +34,7 @@ def parse_options():
     parser.add_argument("--only", nargs="+", choices=scenarios.ALL, default=scenarios.ALL, metavar="NAME")
     options = parser.parse_args()
     if missing := [it for it in TOOLS if not shutil.which(it)]:
-        parser.error(f"cannot find {', '.join(missing)}: see docs/CONTRIBUTING.md")
+        parser.error(f"cannot find {', '.join(missing)}: see docs/internals/tests.md")
     if not options.binary.is_file():
         parser.error(f"{options.binary} is not a file")
     if options.directory.exists() and any(options.directory.iterdir()):
