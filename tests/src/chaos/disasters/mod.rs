@@ -9,8 +9,8 @@
 //! | `operator` | the operator, who executes what the product prints and what its documentation says |
 //!
 //! After each disaster, the cluster must serve again within [`RESTORE_DEADLINE`], and the checker must accept
-//! it. The schedule avoids the cases of `docs/concepts/two-faults.md`, so the checker makes no
-//! exception for them.
+//! it. The schedule avoids the cases of `docs/concepts/two-faults.md`, so the checker makes no exception
+//! for them.
 
 mod faults;
 mod ledger;
