@@ -13,9 +13,7 @@ use std::process::Command;
 use vltava_kit::Process;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::process::{self, Output};
-use vltava_tests::harness::{
-    Broker, BrokerOptions, Need, Shared, Suite, Tested, eventually, paths, toolchain,
-};
+use vltava_tests::harness::{Broker, BrokerOptions, Need, Shared, Suite, Tested, paths, toolchain};
 
 use crate::suite::BINARY;
 use crate::suite::cli::{COMMAND_DEADLINE, without_waits};
@@ -83,7 +81,7 @@ fn run_guide(page: &str, from: &str, to: &str) -> Tested {
     let page = std::fs::read_to_string(root().join(page))?;
     let part = page.split_once(from).and_then(|(_, rest)| rest.split_once(to));
     let part = part.ok_or("a heading is missing")?.0;
-    run_examples(&start_broker()?, &root(), part, Queries::Repeated)
+    run_examples(&start_broker()?, &root(), part, Waiting::ByTest)
 }
 
 fn recipe_prints_what_it_shows(broker: &Broker, mut page: String) -> Tested {
@@ -102,18 +100,19 @@ fn recipe_prints_what_it_shows(broker: &Broker, mut page: String) -> Tested {
     if let Some(database) = &database {
         page = page.replace(DATABASE, &database.address("postgres"));
     }
-    run_examples(broker, paths::fresh("recipe")?.path(), &page, Queries::RunOnce)
+    run_examples(broker, paths::fresh("recipe")?.path(), &page, Waiting::ByPage)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Queries {
-    /// A test types faster than a reader, so a query may precede the results of a pipeline.
-    Repeated,
+enum Waiting {
+    /// A query may lack the last second of a producer's records, and waits only a second for a pipeline.
+    /// A test types faster than a reader, so it runs `FLUSH` after those two kinds of command.
+    ByTest,
     /// The page itself waits for its results.
-    RunOnce,
+    ByPage,
 }
 
-fn run_examples(broker: &Broker, directory: &Path, page: &str, queries: Queries) -> Tested {
+fn run_examples(broker: &Broker, directory: &Path, page: &str, waiting: Waiting) -> Tested {
     let programs = paths::fresh("programs")?;
     std::os::unix::fs::symlink(BINARY, programs.path().join("vltava"))?;
     let path = search_path(programs.path(), page)?;
@@ -139,13 +138,12 @@ fn run_examples(broker: &Broker, directory: &Path, page: &str, queries: Queries)
             background.push(Process::start(&mut shell(&format!("exec {command}")))?);
             continue;
         }
-        let may_repeat = queries == Queries::Repeated && command.contains("-c \"SELECT");
-        eventually(&format!("the output is:{shown}"), || {
-            let printed = output_of(&mut shell(command), command)?;
-            let is_equal = is_shown(&printed, shown.trim());
-            assert!(is_equal || may_repeat, "$ {command}\n{printed}\nThe page shows:{shown}");
-            Ok(is_equal)
-        })?;
+        let printed = output_of(&mut shell(command), command)?;
+        assert!(is_shown(&printed, shown.trim()), "$ {command}\n{printed}\nThe page shows:{shown}");
+        let needs_flush = command.contains("vltava produce") || command.contains("CREATE PIPELINE");
+        if waiting == Waiting::ByTest && needs_flush {
+            process::succeed(&mut shell("vltava sql -c FLUSH"), b"", COMMAND_DEADLINE)?;
+        }
     }
     for process in &mut background {
         assert_eq!(process.exit_status()?, None, "a command in the background has ended");
