@@ -30,8 +30,8 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(readme_commands_print_what_it_shows).takes(2, 30);
     suite.add(psql_prints_what_the_guides_show).needs(&[PSQL]).takes(4, 40);
 
-    // The recipes share a broker, as they do for a reader who follows all of them.
-    let broker = Shared::new(3, start_broker);
+    // The recipes run on one broker, one after the other, as a reader would run them.
+    let broker = Shared::new(1, start_broker);
     for (name, page) in recipes().expect("the repository has the recipes") {
         let tools = [("psql", PSQL), ("python3", Need::Python), (DATABASE, Kind::Postgres.need())];
         let needs: Vec<Need> =
@@ -41,7 +41,7 @@ pub(super) fn add(suite: &mut Suite) {
                 test(broker, page)
             })
             .needs(&needs)
-            .takes(5, 30);
+            .takes(2, 30);
     }
 }
 
