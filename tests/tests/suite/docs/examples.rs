@@ -26,9 +26,27 @@ const OTHER_KAFKA: &str = "127.0.0.1:19092";
 const DATABASE: &str = "postgres://localhost/shop";
 const WEBHOOK_PORT: &str = "8003";
 
+/// The pages of `docs/reference/sql` that have commands, in the order in which they use their shared table.
+const STATEMENTS: [&str; 13] = [
+    "create-table",
+    "insert",
+    "update",
+    "copy",
+    "transactions",
+    "create-index",
+    "create-view",
+    "flush",
+    "declare",
+    "set",
+    "show",
+    "replace-pipeline",
+    "drop",
+];
+
 pub(super) fn add(suite: &mut Suite) {
     suite.add(readme_commands_print_what_it_shows).takes(2, 30);
     suite.add(psql_prints_what_the_guides_show).needs(&[PSQL]).takes(4, 40);
+    suite.add(sql_guides_and_statements_print_what_they_show).needs(&[PSQL]).takes(8, 40);
 
     // The recipes run on one broker, one after the other, as a reader would run them.
     let broker = Shared::new(1, start_broker);
@@ -74,6 +92,22 @@ fn readme_commands_print_what_it_shows() -> Tested {
 fn psql_prints_what_the_guides_show() -> Tested {
     run_guide("docs/start.md", "## Query a topic with SQL", "## Open the console")?;
     run_guide("docs/develop/postgres.md", "## Connect", "## Logins")
+}
+
+fn sql_guides_and_statements_print_what_they_show() -> Tested {
+    let reference = root().join("docs/reference/sql");
+    let statements = STATEMENTS.map(|name| reference.join(format!("{name}.md")));
+    for entry in std::fs::read_dir(reference)? {
+        let path = entry?.path();
+        let has_commands = std::fs::read_to_string(&path)?.contains("```console");
+        assert_eq!(has_commands, statements.contains(&path), "{}", path.display());
+    }
+    let guides = ["sql.md", "views.md"].map(|name| root().join("docs/develop").join(name));
+    let mut pages = String::new();
+    for path in guides.iter().chain(&statements) {
+        pages += &std::fs::read_to_string(path)?;
+    }
+    run_examples(&start_broker()?, &root(), &pages, Queries::RunOnce)
 }
 
 /// Runs the commands between two headings of a page, in the root of the repository.
