@@ -225,8 +225,9 @@ fn output_of(shell: &mut Command, command: &str) -> Tested<String> {
     let Output { stdout, stderr, .. } = process::succeed(shell, b"", COMMAND_DEADLINE)
         .map_err(|error| format!("$ {command}\n{}", error.message().unwrap_or_default()))?;
     let stderr = without_waits(&stderr);
-    // psql prints notices before the result.
-    let printed = if command.starts_with("psql") { stderr + &stdout } else { stdout + &stderr };
+    // The notices of psql, and the preview of a confirmed change, come before the result.
+    let is_result_last = command.starts_with("psql") || command.starts_with("vltava sql --yes");
+    let printed = if is_result_last { stderr + &stdout } else { stdout + &stderr };
     Ok(printed.trim().lines().map(str::trim_end).collect::<Vec<_>>().join("\n"))
 }
 
