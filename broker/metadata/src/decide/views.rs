@@ -375,6 +375,15 @@ pub struct DropPlan {
     ids: BTreeSet<RelationId>,
 }
 
+impl DropPlan {
+    /// Whether it differs from an `earlier` plan at most in that some dependent views are gone.
+    fn is_rest_of(&self, earlier: &Self) -> bool {
+        self.views.is_subset(&earlier.views)
+            && self.ids.is_subset(&earlier.ids)
+            && (&self.deleted, &self.undeclared) == (&earlier.deleted, &earlier.undeclared)
+    }
+}
+
 /// Finds what a `DROP` removes. It fails if something else needs one of these relations.
 pub fn plan_drop(image: &MetadataImage, request: &DropRequest) -> Result<DropPlan, ViewRejection> {
     let mut plan = DropPlan::default();
@@ -419,25 +428,27 @@ pub fn plan_drop(image: &MetadataImage, request: &DropRequest) -> Result<DropPla
     Ok(plan)
 }
 
-/// Drops what the `authorized` plan lists, if that is still the plan of the request. The keeper then deletes
-/// the state of the materialized views.
+/// Drops what the `authorized` plan lists, unless the request would now drop anything else. Another `CASCADE`
+/// may have dropped some of the dependents meanwhile. The keeper then deletes the state of the materialized
+/// views.
 pub fn drop(
     image: &MetadataImage,
     (request, authorized): (&DropRequest, &DropPlan),
     config: &BrokerConfig,
 ) -> Vec<Decision<()>> {
-    match plan_drop(image, request) {
-        Ok(plan) if plan != *authorized => return vec![Err(ViewRejection::Changed.into())],
+    let plan = match plan_drop(image, request) {
+        Ok(plan) if !plan.is_rest_of(authorized) => {
+            return vec![Err(ViewRejection::Changed.into())];
+        }
         Ok(plan) if !plan.deleted.is_empty() && !config.delete_topic_enable => {
             return vec![Err(ControlError::DeletionDisabled)];
         }
-        Ok(_) => {}
+        Ok(plan) => plan,
         Err(rejection) => return vec![Err(rejection.into())],
-    }
+    };
     let (plain, topics): (BTreeSet<_>, BTreeSet<_>) =
-        authorized.ids.iter().partition(|id| image.views.get(**id).is_some());
-    let materialized =
-        authorized.views.iter().filter(|it| matches!(it, Dependent::Materialized(_)));
+        plan.ids.iter().partition(|id| image.views.get(**id).is_some());
+    let materialized = plan.views.iter().filter(|it| matches!(it, Dependent::Materialized(_)));
     let materialized = materialized.map(|it| it.name().to_owned()).collect();
     let dropped = DroppedViews { plain, materialized, revision: image.applied };
     let deleted = topics.into_iter().map(|id| MetadataRecord::TopicDeleted { id });

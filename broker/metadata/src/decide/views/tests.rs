@@ -398,6 +398,24 @@ fn change_that_was_prepared_before_another_one_is_rejected() {
     }
 }
 
+/// dbt replaces the inputs of a model in parallel.
+#[test]
+fn concurrent_cascades_share_a_dependent() {
+    let mut cluster = Cluster::new();
+    cluster.create("a", Kind::View, &BTreeSet::new()).unwrap();
+    cluster.create("b", Kind::View, &BTreeSet::new()).unwrap();
+    cluster.create("both", Kind::View, &["a".to_owned(), "b".to_owned()].into()).unwrap();
+    let prepared = ["a", "b"].map(|name| {
+        let ids = [cluster.id(name)].into();
+        let request = DropRequest { ids, cascades: true, deletes_tables: true };
+        (plan_drop(&cluster.image, &request).unwrap(), request)
+    });
+    for (authorized, request) in &prepared {
+        cluster.commit(|image, config, _| drop(image, (request, authorized), config)).unwrap();
+    }
+    assert_eq!(cluster.image.views.all().count(), 0);
+}
+
 #[test]
 fn reader_is_rejected_if_an_input_was_declared_anew_after_binding() {
     let mut cluster = Cluster::new();
