@@ -647,6 +647,16 @@ pub struct TypeName {
 }
 
 impl TypeName {
+    /// The type that `float(bits)` stands for, if it is written in that way.
+    pub(crate) fn of_float_bits(&self) -> Option<Self> {
+        let text = match (self.name.text.as_str(), &self.args[..]) {
+            ("float", [1..=24]) => "real",
+            ("float", [25..=53]) => "double precision",
+            _ => return None,
+        };
+        Some(Self { name: Name { text: text.to_owned(), span: self.name.span }, args: Vec::new() })
+    }
+
     /// The type of the elements, if this is an array type with one dimension, such as `integer[]`.
     pub(crate) fn element(&self) -> Option<Self> {
         let text = self.name.text.strip_suffix("[]").filter(|it| !it.ends_with(']'))?.to_owned();

@@ -45,6 +45,8 @@ pub(crate) struct Rules {
     pub(crate) declares_results: bool,
     /// A list with `DISTINCT` is sorted, and has only one of two equal intervals.
     pub(crate) sorts_distinct_lists: bool,
+    /// The lists that a `SELECT` collects from a table without an order all have the same order.
+    pub(crate) aligns_lists: bool,
     /// Plain views are expanded, and a statement may have more relations.
     pub(crate) has_views: bool,
     /// The constructs that release 1.1 lacks are allowed, such as the functions that return rows.
@@ -144,6 +146,7 @@ impl Rules {
             reads_compacted_as_table: language >= 3,
             declares_results: language >= 3,
             sorts_distinct_lists: language >= 3,
+            aligns_lists: language >= 3,
             has_views: language >= 3,
             allows_third_constructs: language >= 3,
             counts_deleted_rows: language >= 3,

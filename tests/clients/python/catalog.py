@@ -125,7 +125,10 @@ def use_adbc():
     from adbc_driver_postgresql import dbapi
 
     with dbapi.connect("postgresql://") as connection, connection.cursor() as cursor:
-        show("objects", connection.adbc_get_objects(catalog_filter="vltava", db_schema_filter="public").read_all().to_pylist())
+        [database] = connection.adbc_get_objects(catalog_filter="vltava", db_schema_filter="public").read_all().to_pylist()
+        [schema] = database["catalog_db_schemas"]
+        for table in sorted(schema["db_schema_tables"], key=lambda table: table["table_name"]):
+            show("object", table)
         for name in NAMES:
             show(name, connection.adbc_get_table_schema(name))
         cursor.execute('SELECT * FROM "Lines"')

@@ -1,5 +1,6 @@
 //! `GROUP BY`, and aggregates.
 
+mod aligned;
 mod dependent;
 mod sets;
 
@@ -29,6 +30,8 @@ pub(super) struct Group {
     pub(super) unnesting: Option<Unnesting>,
     sets: Option<Sets>,
     is_over_table: bool,
+    /// The sort key of the lists without an order, if they [must have the same one](aligned).
+    list_order: Option<Expr>,
     /// The slots of `_key` and `_time` of a group.
     pub(super) key: Slot,
     pub(super) time: Slot,
@@ -107,6 +110,7 @@ impl Names<'_, '_> {
             unnesting,
             sets,
             is_over_table,
+            list_order: None,
             key,
             time,
         });
@@ -124,6 +128,8 @@ impl Names<'_, '_> {
         // Without the group, names are those of the rows before it.
         let Some(mut group) = self.group.take() else { return Ok(None) };
         let identity = self.identify(expr);
+        let sorted = group.list_order.as_ref().and_then(|key| aligned::sorted_by(expr, key));
+        let expr = sorted.as_ref().unwrap_or(expr);
         let slot = match aggregate_of(expr) {
             Some((function, call)) => self.aggregate(&mut group, identity, expr, (function, call)),
             None => Ok(group.keys.iter().find(|(key, _)| *key == identity).map(|(_, slot)| *slot)),

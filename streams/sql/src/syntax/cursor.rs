@@ -68,6 +68,12 @@ impl<'a> Cursor<'a> {
         &self.parser.token_at(self.parser.index() + skipped).token
     }
 
+    /// Whether these words and symbols come just before the cursor.
+    pub(super) fn follows(&self, words: &str) -> bool {
+        let start = self.parser.index().checked_sub(words.split(' ').count());
+        start.is_some_and(|start| starts_with((start..).map(|at| self.parser.token_at(at)), words))
+    }
+
     /// The place of the next token.
     pub(super) fn span(&self) -> Span {
         span_of(self.parser.peek_token_ref().span)

@@ -400,10 +400,11 @@ impl<'a> Converter<'a> {
         };
         let name = lowercase_name(name)?;
         let args: Result<_, _> = modifiers.iter().map(|it| it.to_string().parse()).collect();
-        Ok(TypeName {
-            args: args.map_err(|_| lacks(name.span, "such size of a type", help))?,
-            name,
-        })
+        let args = args.map_err(|_| lacks(name.span, "such size of a type", help))?;
+        let written = TypeName { name, args };
+        let Some(float) = written.of_float_bits() else { return Ok(written) };
+        self.dialect.note_third(float.name.span);
+        Ok(float)
     }
 
     fn function(&mut self, function: &their::Function) -> Converted {

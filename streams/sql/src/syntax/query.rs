@@ -198,7 +198,13 @@ impl Cursor<'_> {
         if self.sees("TOP") && matches!(self.peek(1), Token::Number(..)) {
             return Err(SqlError::new(self.span(), "there is no TOP", "write LIMIT 10 at the end"));
         }
-        let items = self.list(Self::item)?;
+        let items = if self.sees("FROM") && self.follows("EXISTS ( SELECT") {
+            // Nothing reads the columns, so they can be left out.
+            self.dialect.note_third(span);
+            vec![SelectItem::Expr { expr: Expr { kind: ExprKind::Bool(true), span }, alias: None }]
+        } else {
+            self.list(Self::item)?
+        };
         if is_bare_alias(self.peek(0)) {
             return Err(self.unexpected("a comma between columns, or FROM"));
         }

@@ -244,7 +244,8 @@ impl Cursor<'_> {
             if self.eat("[ ]") {
                 name.text.push_str("[]");
             }
-            table.columns.push((column.clone(), TypeName { name, args }));
+            let ty = TypeName { name, args };
+            table.columns.push((column.clone(), ty.of_float_bits().unwrap_or(ty)));
             if !self.column_constraints(&column.text, table)? {
                 return Ok(());
             }

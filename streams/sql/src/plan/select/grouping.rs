@@ -37,7 +37,9 @@ impl Names<'_, '_> {
                 selected_as(self.binder, select, key)
             });
         }
-        self.group_by(&by, &select.grouping_sets, rows, select.span)
+        self.group_by(&by, &select.grouping_sets, rows, select.span)?;
+        self.align_lists(&expressions(select).map(|(expr, _)| expr).collect::<Vec<_>>());
+        Ok(())
     }
 }
 
