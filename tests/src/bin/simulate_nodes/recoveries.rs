@@ -1,4 +1,4 @@
-//! Disasters on three nodes, and an operator who follows `docs/operate/cluster.md` and accepts every plan.
+//! Disasters on three nodes, and an operator who follows `docs/operate/recovery.md` and accepts every plan.
 //!
 //! 1. A record that was acknowledged or read survives, unless an accepted plan names its offset.
 //! 2. A plan gives up no record that a running node has before the first damage of its log.
