@@ -180,13 +180,15 @@ fn authorize(access: &Access, name: &str, command: &Command) -> Result<(), Pipel
 fn check_not_view(access: &Access, name: &str, command: &Command) -> Result<(), PipelineError> {
     let is_view =
         access.node.metadata.image().statements.get(name).is_some_and(|it| it.uses.is_view);
-    if is_view && matches!(command, Command::Reset { .. } | Command::Finish { .. }) {
+    if is_view
+        && matches!(command, Command::Reset { .. } | Command::Finish { .. } | Command::Forget(_))
+    {
         return Err(ErrorKind::Conflict.because(not_for_view(name)));
     }
     Ok(())
 }
 
-/// Why the materialized view with this name cannot be reset or finished.
+/// Why the materialized view with this name cannot be reset or finished, or forget a store.
 pub fn not_for_view(name: &str) -> String {
     format!(
         "{name} is a materialized view, and would no longer equal its query: to compute it again, run its \

@@ -187,11 +187,11 @@ pub(super) fn reason_to_stop(
     let (first, last) = (unread.start, unread.end.previous());
     began.is_none_or(|began| *began < unread.end).then(|| {
         format!(
-            "the offsets {first} to {last} of {tp} were deleted before the view read them; to skip those \
-             records and keep its rows, run `vltava pipeline pause {name}`, `vltava group reset-offsets \
-             {name} --topic {topic}:{partition} --to-earliest --execute` and `vltava pipeline resume \
-             {name}`; to compute it from the remaining records, which loses its history, use `CREATE OR \
-             REPLACE MATERIALIZED VIEW`"
+            "the offsets {first} to {last} of {tp} were deleted before the view read them; to skip the \
+             deleted records of all partitions and keep its rows, run `vltava pipeline pause {name}`, \
+             `vltava group reset-offsets {name} --all-topics --to-current --execute` and `vltava pipeline \
+             resume {name}`; to compute it from the remaining records, which loses its history, use \
+             `CREATE OR REPLACE MATERIALIZED VIEW`"
         )
     })
 }

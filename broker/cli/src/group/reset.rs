@@ -16,6 +16,7 @@ use vltava_client::group::protocol::Partitions;
 use vltava_client::group::reset::{LogBounds, SHARE_GROUP_WARNING, Target};
 use vltava_client::group::share::SHARE;
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
+use vltava_coordinator::group::OF_PIPELINE;
 use vltava_coordinator::group::pipelines::{OF_RESET, PROTECTED_REASON, is_own_repartition};
 use vltava_findings::text::plural;
 use vltava_metadata::time;
@@ -153,8 +154,13 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     let targets = targets(&mut client, &args, &committed).await?;
     let resets = plan(&mut client, &args.group, targets, &committed).await?;
     // The start of a share group is only a part of its state, which a reset to that start would discard.
-    let is_kept =
-        |reset: &Reset| is_share_group && args.target.to_current && reset.before.is_some();
+    // The offset of a pipeline can be behind its state, so a reset to that offset would move it back.
+    let is_kept = |reset: &Reset| {
+        let before = committed.get(&reset.tp).filter(|_| args.target.to_current);
+        before.is_some_and(|it| {
+            is_share_group || it.metadata == OF_PIPELINE && it.offset == reset.after
+        })
+    };
     let changed = || resets.iter().filter(|reset| !is_kept(reset));
     if is_share_group && changed().any(|reset| reset.before.is_some()) {
         output::warn(SHARE_GROUP_WARNING);

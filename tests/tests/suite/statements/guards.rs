@@ -203,6 +203,8 @@ pub(super) fn view_stops_if_records_expire_unread() -> Tested {
         let body = sql.request(&format!("POST /pipelines/v/{command}"), "")?.body;
         assert!(body.contains("v is a materialized view"), "{body}");
     }
+    let forget = output(&broker, "pipeline forget v result")?;
+    assert!(forget.contains("v is a materialized view"), "{forget}");
     for name in ["v", "sums"] {
         assert!(output(&broker, &format!("pipeline pause {name}"))?.contains("is paused"));
     }
@@ -217,7 +219,42 @@ pub(super) fn view_stops_if_records_expire_unread() -> Tested {
 
     let report = sql.report("v")?.to_string();
     assert!(report.contains("offsets 3 to 7 of orders-0 were deleted"), "{report}");
-    let (_, skip) = report.split_once("to skip those").ok_or("there is no advice")?;
+    skip_as_advised(&broker, &report)?;
+    await_spent(&broker, "v", 7)?;
+    one_advice_skips_in_all_partitions(&broker, &sql)
+}
+
+/// Two partitions lose an unread record, and the third must stay where it is.
+fn one_advice_skips_in_all_partitions(broker: &Broker, sql: &Sql) -> Tested {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "wide", 3, &[])?;
+    let write_to_each = || -> Tested {
+        for partition in ["0", "1", "2"] {
+            let mut produce = vltava();
+            produce.args(["produce", &topic, "--partition", partition]);
+            produce.env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+            process::succeed(&mut produce, b"{}\n{}\n", Duration::from_mins(1))?;
+        }
+        Ok(())
+    };
+    write_to_each()?;
+    sql.run(&format!("CREATE MATERIALIZED VIEW w AS SELECT count(*) AS spent FROM \"{topic}\""))?;
+    assert!(output(broker, "pipeline pause w")?.contains("is paused"));
+    write_to_each()?;
+    for partition in [0, 1] {
+        let mut request = requests::delete_records_request(&topic, 3);
+        request.topics[0].partitions[0].partition_index = partition;
+        assert_eq!(client.call(2, &request)?.topics[0].partitions[0].error_code, 0);
+    }
+    output(broker, "pipeline resume w")?;
+    eventually("the view stops", || Ok(sql.report("w")?["state"] == "stopped"))?;
+    skip_as_advised(broker, &sql.report("w")?.to_string())?;
+    await_spent(broker, "w", 10)
+}
+
+/// Runs the commands with which a stopped view skips deleted records.
+fn skip_as_advised(broker: &Broker, report: &str) -> Tested {
+    let (_, skip) = report.split_once("to skip the").ok_or("there is no advice")?;
     for command in skip.split('`').filter_map(|it| it.strip_prefix("vltava ")).take(3) {
         let mut vltava = vltava();
         vltava.args(command.split(' ')).env("VLTAVA_BOOTSTRAP", broker.bootstrap());
@@ -226,7 +263,7 @@ pub(super) fn view_stops_if_records_expire_unread() -> Tested {
         );
         process::succeed(&mut vltava, b"", Duration::from_mins(1))?;
     }
-    await_spent(&broker, "v", 7)
+    Ok(())
 }
 
 pub(super) fn small_table_with_a_long_history_is_compacted() -> Tested {
