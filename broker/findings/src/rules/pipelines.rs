@@ -104,8 +104,8 @@ fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item 
             "Input was deleted before the pipeline read it, so its outputs may be incomplete. If compaction \
              removed tombstones, its groups, rankings and joins still contain the deleted rows.",
             "If a SQL pipeline writes a table, and its inputs still have all rows, as compacted topics do, \
-             run its statement again as `CREATE OR REPLACE PIPELINE … REBUILD`. To see the statement and \
-             the affected partitions:",
+             run its statement again as `CREATE OR REPLACE PIPELINE … REBUILD`, or as `CREATE OR REPLACE \
+             MATERIALIZED VIEW` if it is a view. To see the statement and the affected partitions:",
         )
     });
     let lost = (lost > 0).then(|| {

@@ -97,8 +97,9 @@ fn saturated(width: i32) -> Problem {
         cause: format!(
             "It runs with partitions = {width}, and each partition uses at most one core."
         ),
-        advice: "If that lasts, and its inputs still have all rows, rebuild it with a higher value of the \
-                 option `partitions`. That does not help an operator without a key.",
+        advice: "If that lasts, and its inputs still have all rows, give it a higher value of the option \
+                 `partitions`, with `CREATE OR REPLACE MATERIALIZED VIEW` or `CREATE OR REPLACE PIPELINE … \
+                 REBUILD`. That does not help an operator without a key.",
     }
 }
 
