@@ -26,6 +26,9 @@ const ALWAYS_COPIED: [&str; 10] = [
 
 const TIERED: &str = "remote.storage.enable";
 
+/// These only tell Vltava's SQL how to read a topic. Kafka would reject them, and its copy does not need them.
+const OF_SQL: [&str; 4] = [INDEX, INDEX_COLUMNS, ROWS, TABLE];
+
 /// The effective settings of a topic.
 #[derive(Clone, Debug)]
 pub(super) struct Settings(Vec<ConfigEntry>);
@@ -79,8 +82,7 @@ impl Settings {
                 PLACEMENT_FOLLOWS | "remote.log.copy.disable" | "remote.log.delete.on.disable" => {
                     return None;
                 }
-                // Kafka would reject the topic.
-                INDEX | INDEX_COLUMNS | ROWS | TABLE if is_outbound => return None,
+                _ if is_outbound && OF_SQL.contains(&key) => return None,
                 // All records would get new timestamps.
                 "message.timestamp.type" if is_outbound => "CreateTime".to_owned(),
                 // Kafka rejects records that are further ahead.
@@ -97,13 +99,18 @@ impl Settings {
         [others, tiering].concat()
     }
 
-    /// The settings that are not defaults and not among `applied`, as `key=value`.
-    pub(super) fn not_applied(&self, applied: &[(String, String)]) -> Vec<String> {
+    /// The settings that a copy needs, and that are neither defaults nor among `applied`, as `key=value`.
+    pub(super) fn not_applied(
+        &self,
+        applied: &[(String, String)],
+        is_outbound: bool,
+    ) -> Vec<String> {
         let missing = |entry: &ConfigEntry| {
             let setting = (entry.name.clone(), entry.value.clone().filter(|_| entry.is_set)?);
             (!applied.contains(&setting)).then(|| format!("{}={}", setting.0, setting.1))
         };
-        self.0.iter().filter_map(missing).collect()
+        let needed = self.0.iter().filter(|entry| !(is_outbound && OF_SQL.contains(&&*entry.name)));
+        needed.filter_map(missing).collect()
     }
 
     /// The settings with which a copy keeps less than this topic. `None` if there are none.

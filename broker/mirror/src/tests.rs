@@ -214,6 +214,17 @@ fn tiered_topic_is_resumed_although_downloads_leave_fetches_empty() {
 }
 
 #[test]
+fn warning_names_only_the_settings_that_the_copy_needs() {
+    simulate(0, async || {
+        original(1, &[("remote.log.copy.disable", "true"), ("vltava.rows", "table")], "a");
+        Mirror::once(&[], Ok(())).await;
+        let trace = world(|world| world.trace.clone());
+        let warning = trace.iter().find(|line| line.contains("cannot apply")).unwrap();
+        assert!(warning.contains("remote.log") && !warning.contains("vltava.rows"), "{warning}");
+    });
+}
+
+#[test]
 fn empty_topic_is_filled_only_if_it_fits() {
     for (partitions, setting, expected) in [
         (2, ("retention.ms", "-1"), Ok(())),

@@ -267,7 +267,7 @@ async fn create(
         }
         created = request_creation(target, &new, false).await;
     }
-    let not_applied = settings.not_applied(&new.configs).join(", ");
+    let not_applied = settings.not_applied(&new.configs, is_outbound).join(", ");
     if matches!(created, Ok(Some(_))) && !not_applied.is_empty() {
         warn(&format!("cannot apply these settings to the copy of {}: {not_applied}", new.name));
     }
