@@ -107,7 +107,7 @@ fn sql_guides_and_statements_print_what_they_show() -> Tested {
     for path in guides.iter().chain(&statements) {
         pages += &std::fs::read_to_string(path)?;
     }
-    run_examples(&start_broker()?, &root(), &pages, Queries::RunOnce)
+    run_examples(&start_broker()?, &root(), &pages, Waiting::ByPage)
 }
 
 /// Runs the commands between two headings of a page, in the root of the repository.
