@@ -561,11 +561,15 @@ impl<'a> Binder<'a> {
 
     /// Checks the limits, with this many more columns.
     fn check_size(&self, span: Span, more: usize) -> Result<(), SqlError> {
-        let most = if self.rules.has_views { views::RELATIONS_MAX } else { RELATIONS_MAX };
+        let (most, most_columns) = if self.rules.has_views {
+            (views::RELATIONS_MAX, views::COLUMNS_MAX)
+        } else {
+            (RELATIONS_MAX, COLUMNS_MAX)
+        };
         let message = if self.relations > most {
             format!("the statement reads more than {most} topics and subqueries")
-        } else if self.columns.len() + more > COLUMNS_MAX {
-            format!("the statement has more than {COLUMNS_MAX} columns")
+        } else if self.columns.len() + more > most_columns {
+            format!("the statement has more than {most_columns} columns")
         } else {
             return Ok(());
         };

@@ -20,6 +20,8 @@ use crate::syntax::parse_view;
 
 /// The most topics, views, subqueries and functions in `FROM`, after views are expanded.
 pub(super) const RELATIONS_MAX: usize = 256;
+/// The most columns in all those parts. Each declared column counts twice for each use of its table.
+pub(super) const COLUMNS_MAX: usize = 5000;
 /// How deep views and subqueries may be nested, after views are expanded.
 const LEVELS_MAX: usize = 32;
 /// The longest path through the operators of a plan, which is cloned and lowered recursively. A debug build
