@@ -47,6 +47,7 @@ impl Cursor<'_> {
         let span = self.span();
         let mut all = Grouping { keys: Vec::new(), sets: vec![Vec::new()] };
         let mut is_plain = true;
+        self.reject_lacking(&["GROUP BY"])?;
         for element in self.list_after("GROUP BY", Self::grouping)? {
             is_plain &= element.sets == [[0]];
             let sets = all.adopt(element);

@@ -104,6 +104,12 @@ const HINTS: &[(&str, &str, &str)] = &[
     ("descriptor (", "DESCRIPTOR in this place", WINDOWS),
     ("groups|exclude", "such window frame", "write ROWS or RANGE with two bounds"),
     ("ignore nulls|respect nulls", "IGNORE NULLS or RESPECT NULLS", "remove those rows with WHERE"),
+    (
+        "group by distinct|group by all rollup|group by all cube|group by all grouping",
+        "DISTINCT or ALL after GROUP BY",
+        "leave it out; to get each set only once, list them in GROUPING SETS",
+    ),
+    ("rows from (", "ROWS FROM", "call the functions in the columns of a SELECT"),
     ("with ties", "WITH TIES", "write QUALIFY rank() OVER (ORDER BY …) <= 10"),
     (
         "emit final|emit on",

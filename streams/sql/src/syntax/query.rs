@@ -83,6 +83,23 @@ impl Cursor<'_> {
     }
 
     fn row_count(&mut self) -> Parsed<Limit> {
+        if !is_one_of(self.peek(0), "( null") {
+            let rows = self.plain_row_count()?;
+            let span = self.span();
+            // SQLAlchemy casts each parameter.
+            if [":: INTEGER", ":: INT", ":: BIGINT"].into_iter().any(|cast| self.eat(cast)) {
+                self.dialect.note_third(span);
+            }
+            if !is_one_of(self.peek(0), "+ - * / % ::") {
+                return Ok(rows);
+            }
+        }
+        let help = "write a whole number, or a parameter";
+        Err(SqlError::new(self.span(), "a number of rows cannot be an expression", help)
+            .with_state(SqlState::FeatureNotSupported))
+    }
+
+    fn plain_row_count(&mut self) -> Parsed<Limit> {
         if let Token::Placeholder(text) = self.peek(0)
             && let Some(number) = parameter_number(text)
         {

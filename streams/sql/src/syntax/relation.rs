@@ -49,7 +49,7 @@ impl Cursor<'_> {
         if is(self.peek(2), "(") && matches!(self.peek(1), Token::Word(_)) {
             self.eat("LATERAL");
         }
-        self.reject_lacking(&["TABLE ( CUMULATE ("])?;
+        self.reject_lacking(&["TABLE ( CUMULATE (", "ROWS FROM ("])?;
         let is_window = is_one_of(self.peek(2), "tumble hop session") && is(self.peek(3), "(");
         let mut span = self.span();
         let kind = if self.sees("LATERAL (") && self.eat_new("LATERAL") {
