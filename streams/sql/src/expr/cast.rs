@@ -119,6 +119,7 @@ impl Type {
 
 /// A cast to a type, or to an array of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Cast {
     pub(crate) to: Type,
     pub(crate) is_array: bool,
@@ -129,11 +130,20 @@ pub(crate) struct Cast {
     is_exact: bool,
     /// The type of the elements, if the value is known to be an array.
     elements: Option<Type>,
+    /// Whether the value is known to be `jsonb`, so that a text is a string of JSON.
+    is_json: bool,
 }
 
 impl From<Type> for Cast {
     fn from(to: Type) -> Self {
-        Self { to, is_array: false, is_typed: false, is_exact: false, elements: None }
+        Self {
+            to,
+            is_array: false,
+            is_typed: false,
+            is_exact: false,
+            elements: None,
+            is_json: false,
+        }
     }
 }
 
@@ -146,7 +156,8 @@ impl Cast {
 
     /// The same cast for values that are known to be results of another one.
     pub(crate) fn after(self, source: Self) -> Self {
-        Self { is_typed: true, elements: source.is_array.then_some(source.to), ..self }
+        let is_json = source.to == Type::Json && !source.is_array;
+        Self { is_typed: true, elements: source.is_array.then_some(source.to), is_json, ..self }
     }
 
     /// The same cast for values that were written with its type.
@@ -157,6 +168,11 @@ impl Cast {
     /// Whether it gives PostgreSQL's text of an array.
     pub(crate) fn prints_array(self) -> bool {
         self.elements.is_some() && !self.is_array && matches!(self.to, Type::Text(_))
+    }
+
+    /// Whether it gives the text of a value of JSON, in which a string has quotes.
+    pub(crate) fn prints_json(self) -> bool {
+        self.is_json && !self.is_array && matches!(self.to, Type::Text(_))
     }
 
     /// Casts a value that is not NULL. With `is_try`, one that does not fit becomes NULL.
@@ -178,6 +194,8 @@ impl Cast {
     fn scalar<'a>(self, value: Value<'a>, is_try: bool, arena: &'a Arena) -> Outcome<'a> {
         let value = match (self.to, value) {
             _ if !self.is_typed => value,
+            (_, Value::Text(_)) if self.prints_json() => Value::Text(value.to_json(arena)?),
+            (Type::Json, Value::Text(_)) if self.is_json => return Ok(value),
             (Type::Instant, _) => {
                 value.to_time().and_then(Value::micros).map_or(value, Value::Instant)
             }

@@ -73,6 +73,9 @@ impl Names<'_, '_> {
         &mut self,
         mut exprs: Vec<&Expr>,
     ) -> Result<Option<Unnesting>, SqlError> {
+        if self.binder.rules.has_typed_values {
+            exprs.iter().copied().try_for_each(check_keys_are_no_column)?;
+        }
         let mut calls = Vec::new();
         while let Some(expr) = exprs.pop() {
             if !has_row_call(expr) || self.group_key(expr).is_some() {
@@ -148,6 +151,9 @@ impl Names<'_, '_> {
             let call = Expr::call(text, *span, args.to_vec());
             self.program(&call)?;
             self.binder.check_third_dialect(&format!("{text} in FROM"), *span)?;
+            if lists_keys(text) {
+                return Ok(table::parts(text, args));
+            }
             let array = Expr { kind: ExprKind::Array(vec![call.clone()]), span: *span };
             return Ok(vec![Elements { model: call, ..Elements::of("", &array) }]);
         };
@@ -294,6 +300,23 @@ impl Binder<'_> {
         ops.push(Op::Let(object, program));
         object
     }
+}
+
+/// Whether a function gives rows in `FROM`, as in PostgreSQL, but an array in an expression, as in dialect 1.
+fn lists_keys(function: &str) -> bool {
+    matches!(function, "jsonb_object_keys" | "json_object_keys")
+}
+
+/// Rejects such a call as a whole column, where PostgreSQL gives rows.
+fn check_keys_are_no_column(column: &Expr) -> Result<(), SqlError> {
+    let ExprKind::Call(call) = &column.kind else { return Ok(()) };
+    let name = &call.name;
+    if !lists_keys(&name.text) {
+        return Ok(());
+    }
+    let message = format!("{} returns rows only in FROM", name.text);
+    let help = "call it in FROM, or write to_jsonb(…) around it for an array";
+    Err(SqlError::new(name.span, message, help).with_state(SqlState::FeatureNotSupported))
 }
 
 /// Whether the arguments of a call are computed before the functions that return rows.

@@ -329,6 +329,9 @@ impl Names<'_, '_> {
             (Some(Operation::Cast(cast)), _) if cast.prints_array() => {
                 Some("writes the array in braces".to_owned())
             }
+            (Some(Operation::Cast(cast)), _) if cast.prints_json() => {
+                Some("writes a string in quotes".to_owned())
+            }
             (_, Some(ty)) if is_arithmetic && typing.operands.iter().all(Option::is_none) => {
                 Some(match ty.to {
                     CastType::Instant => {

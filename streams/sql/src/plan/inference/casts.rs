@@ -30,7 +30,10 @@ impl Inference<'_> {
         let mut operation = None;
         let mut result = None;
         match &expr.kind {
-            ExprKind::Cast { to, .. } if !all[0].is_open() => {
+            ExprKind::Cast { to, .. }
+                if !all[0].is_open()
+                    || all[0].is_jsonb() && matches!(ColumnType::named(to), Some(Text | Jsonb)) =>
+            {
                 operation = Some(Operation::Cast(Cast::named(to)?.after(source(&all[0]))));
             }
             ExprKind::Binary(_, Concat, _)
@@ -430,7 +433,7 @@ fn check_added_to_date(date: &Operand<'_>, added: &Operand<'_>) -> Checked {
 
 /// The type from which an operand is cast, as a cast to it.
 fn source(operand: &Operand<'_>) -> Cast {
-    operand.ty().unwrap_or(Text).cast()
+    operand.shape.scalar().unwrap_or(Text).cast()
 }
 
 /// A client's array of UUIDs arrives as one of texts. Beside a UUID, it takes its type as a literal does.

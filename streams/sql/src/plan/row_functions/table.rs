@@ -52,16 +52,12 @@ static FUNCTIONS: &[RowFunction] = &[
     ("jsonb_array_elements_text json_array_elements_text", 1..=1, |_, args| {
         Ok(vec![Elements::of_json("value", &args[0], texts, Text)])
     }),
-    ("jsonb_each json_each", 1..=1, |_, args| {
-        let keys = Elements::of_json("key", &args[0], keys, Text);
-        let list: List = |object, arena| without_nulls(values(object, arena)?, arena);
-        Ok(vec![keys, Elements::of_json("value", &args[0], list, Jsonb)])
-    }),
-    ("jsonb_each_text json_each_text", 1..=1, |_, args| {
-        let keys = Elements::of_json("key", &args[0], keys, Text);
-        let list: List = |object, arena| texts(values(object, arena)?, arena);
-        Ok(vec![keys, Elements::of_json("value", &args[0], list, Text)])
-    }),
+    ("jsonb_each", 1..=1, |_, args| Ok(fields::<true>(&args[0], Jsonb))),
+    ("jsonb_each_text", 1..=1, |_, args| Ok(fields::<true>(&args[0], Text))),
+    ("json_each", 1..=1, |_, args| Ok(fields::<false>(&args[0], Jsonb))),
+    ("json_each_text", 1..=1, |_, args| Ok(fields::<false>(&args[0], Text))),
+    ("regexp_split_to_table", 2..=3, |_, args| Ok(parts("regexp_split_to_array", args))),
+    ("string_to_table", 2..=2, |_, args| Ok(parts("string_to_array", args))),
 ];
 
 pub(super) fn find(name: &str) -> Option<&'static RowFunction> {
@@ -148,6 +144,26 @@ fn unnest(names: &mut Names<'_, '_>, arrays: &[Expr]) -> Result<Vec<Elements>, S
     Ok(arrays.iter().map(|array| Elements::of("", array)).collect())
 }
 
+/// The columns `key` and `value` of the fields of an object. The values have the type `ty`.
+fn fields<const IS_SORTED: bool>(object: &Expr, ty: ColumnType) -> Vec<Elements> {
+    let keys: List = |object, arena| entries(object, IS_SORTED, |name, _| Value::Text(name), arena);
+    let values: List = if ty == Text {
+        |object, arena| texts(entries(object, IS_SORTED, |_, value| value, arena)?, arena)
+    } else {
+        |object, arena| without_nulls(entries(object, IS_SORTED, |_, value| value, arena)?, arena)
+    };
+    vec![
+        Elements::of_json("key", object, keys, Text),
+        Elements::of_json("value", object, values, ty),
+    ]
+}
+
+/// The column with the texts in the array that a function returns.
+pub(super) fn parts(function: &str, args: &[Expr]) -> Vec<Elements> {
+    let array = Expr::call(function, args[0].span, args.to_vec());
+    vec![Elements { model: cast(null(&array), Text), ..Elements::of("", &array) }]
+}
+
 fn series(names: &mut Names<'_, '_>, args: &[Expr]) -> Result<Vec<Elements>, SqlError> {
     let help = "pass numbers, or two times and an interval";
     let has_times = args.iter().any(|arg| match &arg.kind {
@@ -202,12 +218,20 @@ fn texts<'a>(array: Value<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
     array_of(&mut array.elements(arena)?.map(|it| it.and_then(text)), arena)
 }
 
-fn keys<'a>(object: Value<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
-    array_of(&mut object.entries(arena)?.map(|entry| Ok(Value::Text(entry?.0))), arena)
-}
-
-fn values<'a>(object: Value<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
-    array_of(&mut object.entries(arena)?.map(|entry| Ok(entry?.1)), arena)
+/// An array of the names or of the values of an object's fields. `jsonb` has them sorted, and `json` in the
+/// order of their text.
+fn entries<'a>(
+    object: Value<'a>,
+    is_sorted: bool,
+    part: fn(&'a str, Value<'a>) -> Value<'a>,
+    arena: &'a Arena,
+) -> Result<Value<'a>, Failure> {
+    let mut all: Vec<_> = object.entries(arena)?.collect::<Result<_, _>>()?;
+    arena.charge(size_of_val(all.as_slice()))?;
+    if is_sorted {
+        all.sort_by_key(|(name, _)| (name.len(), *name));
+    }
+    array_of(&mut all.into_iter().map(|(name, value)| Ok(part(name, value))), arena)
 }
 
 /// The start, the stop and the step in an array, unless one of them is NULL.
