@@ -52,8 +52,9 @@ struct History {
     possible_transfers: u64,
     /// The updates of rows that the producer has written.
     touches: Commits,
-    /// The commits that have failed because the producer has closed their ticket.
-    lost_races: u64,
+    /// The commits that have raced with the producer, and those of them that have had a conflict.
+    races: u64,
+    conflicts: u64,
     tickets: i32,
     closed: BTreeSet<i32>,
     errors: Events,
@@ -164,13 +165,16 @@ impl Workload for Updates {
     fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
         let counts = || {
             let history = self.history.lock();
-            (history.transfers.count, history.touches.count, history.lost_races)
+            (history.transfers.count, history.touches.count, history.races)
         };
         let before = counts();
-        eventually("both kinds of update are committed, and one has lost a race", || {
-            let now = counts();
-            Ok(now.0 > before.0 && now.1 > before.1 && now.2 > 0)
-        })
+        eventually(
+            "both kinds of update are committed, and one has raced with the producer",
+            || {
+                let now = counts();
+                Ok(now.0 > before.0 && now.1 > before.1 && now.2 > 0)
+            },
+        )
         .inspect_err(|_| println!("{}", self.recent_events().join("\n")))?;
         self.clients.finish()?;
         let rows = retry(|| {
@@ -183,8 +187,12 @@ impl Workload for Updates {
         let history = self.history.lock();
         history.check(&rows)?;
         Ok(format!(
-            "{} transfers, {} updates of {} tickets, {} races lost to the producer",
-            history.transfers.count, history.touches.count, history.tickets, history.lost_races
+            "{} transfers, {} updates of {} tickets, {} races with {} conflicts",
+            history.transfers.count,
+            history.touches.count,
+            history.tickets,
+            history.races,
+            history.conflicts
         ))
     }
 }
@@ -320,11 +328,14 @@ fn race(
     };
     let is_conflict =
         |it: &postgres::Error| it.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE);
-    if committed.as_ref().is_err_and(is_conflict) {
-        history.lock().lost_races += 1;
-        return Ok(());
+    let has_conflict = committed.as_ref().is_err_and(is_conflict);
+    if !has_conflict {
+        committed?;
     }
-    committed
+    let mut history = history.lock();
+    history.races += 1;
+    history.conflicts += u64::from(has_conflict);
+    Ok(())
 }
 
 #[cfg(test)]
