@@ -12,6 +12,7 @@ use vltava_tests::harness::{Broker, BrokerOptions, Suite, Tested, eventually, ro
 use super::sessions::{code, connect, log_in, options, run, used_bytes};
 use crate::suite::BINARY;
 use crate::suite::databases::server::{Kind, Server};
+use crate::suite::security::new_user;
 use crate::suite::security::permissions::{Rules, TOPIC, WRITE};
 
 /// Each type, with values in the text format.
@@ -260,6 +261,11 @@ fn copy_that_does_not_complete_writes_nothing() -> Tested {
     token.cancel_query(NoTls)?;
     eventually("the stalled statement ends", || Ok(memory()? < 100_000.0))?;
     assert_eq!(code(writer.finish()), "57014");
+
+    // The check of the keys needs the permission to read, and the client learns that before it sends data.
+    let writing_user = new_user(&broker)?;
+    Rules::of(&broker, &writing_user)?.allow(TOPIC, WRITE)?;
+    assert_eq!(code(connect(&broker, &writing_user)?.batch_execute(COPY)), "42501");
 
     run(&mut client, "BEGIN READ ONLY")?;
     assert_eq!(code(client.batch_execute(COPY)), "25006");

@@ -20,8 +20,8 @@ const CANCEL_REQUEST: i32 = 80_877_102;
 const SSL_REQUEST: i32 = 80_877_103;
 const GSS_REQUEST: i32 = 80_877_104;
 
-/// The statements for views and fresh reads. `?` is a hostile name, and `…` repeats the word before it.
-const STATEMENTS: [&str; 24] = [
+/// Statements for views, fresh reads and writes. `?` is a hostile name, and `…` repeats the previous word.
+const STATEMENTS: [&str; 29] = [
     "CREATE VIEW ? AS SELECT id FROM v",
     "CREATE OR REPLACE VIEW w (?) AS SELECT id FROM v",
     "CREATE OR REPLACE VIEW w ( id…) AS SELECT id FROM v",
@@ -38,6 +38,11 @@ const STATEMENTS: [&str; 24] = [
     "REFRESH MATERIALIZED VIEW ?",
     "FLUSH ?",
     "FLUSH m…",
+    "TRUNCATE ?",
+    "TRUNCATE t…",
+    "UPDATE t SET ? = id",
+    "INSERT INTO t SELECT id… FROM t",
+    "COPY t ( id…) TO STDOUT",
     "SET vltava.max_staleness = ?",
     "SET vltava.on_error = ?",
     "SET vltava.dialect = ?",
