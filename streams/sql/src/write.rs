@@ -528,6 +528,11 @@ impl Scope for Execution<'_> {
                 RANDOM_UUID => constant(Value::Text(self.staging.next_uuid(self.arena))),
                 _ => None,
             },
+            ExprKind::Subquery(_) => {
+                let help = "write INSERT INTO t SELECT …, with the values as its columns";
+                return Err(SqlError::new(expr.span, "VALUES cannot have a subquery", help)
+                    .with_state(SqlState::FeatureNotSupported));
+            }
             _ => None,
         })
     }

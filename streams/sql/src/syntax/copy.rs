@@ -150,11 +150,12 @@ impl Options {
             Some("csv") => CopyFormat::Csv,
             Some("binary") if !is_from => CopyFormat::Binary,
             Some("binary") => {
-                return Err(self.error(
-                    "format",
-                    FeatureNotSupported,
-                    "of COPY FROM must be text or csv",
-                ));
+                let problem = "of COPY FROM must be text or csv";
+                let help = "send the data as CSV, or write the rows with INSERT".to_owned();
+                return Err(SqlError {
+                    help,
+                    ..self.error("format", FeatureNotSupported, problem)
+                });
             }
             Some(_) => {
                 return Err(self.error(

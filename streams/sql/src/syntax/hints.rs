@@ -10,6 +10,8 @@ use crate::error::{SqlError, SqlState};
 const PIPELINE: &str = "write CREATE PIPELINE name AS INSERT INTO topic SELECT …";
 const UNDECLARED: &str = "streams are not declared: read a topic as FROM orders, and write \
     one with CREATE PIPELINE name AS INSERT INTO topic SELECT …";
+const SEPARATE: &str =
+    "begin a statement with it, and put any WITH into its query or into a subquery";
 const WINDOWS: &str = "write FROM TUMBLE(orders, _time, INTERVAL '1 minute'), or HOP or SESSION, and add \
     window_start to GROUP BY";
 
@@ -38,8 +40,8 @@ const HINTS: &[(&str, &str, &str)] = &[
         "CREATE FUNCTION",
         "use the built-in functions, or write the pipeline in Rust",
     ),
-    ("insert into|delete from", "INSERT or DELETE in this place", "run it as a separate statement"),
-    ("update|truncate", "UPDATE or TRUNCATE in this place", "run it as a separate statement"),
+    ("insert into|delete from", "INSERT or DELETE in this place", SEPARATE),
+    ("update|truncate", "UPDATE or TRUNCATE in this place", SEPARATE),
     ("alter table", "ALTER TABLE", "declare it again with CREATE OR REPLACE TABLE"),
     (
         "alter view|alter materialized",

@@ -117,10 +117,13 @@ fn correct_statement_gets_no_warning() {
 #[test]
 fn declared_column_that_no_record_has_is_reported_only_if_it_may_be_misspelled() {
     let mut cluster = Cluster::default();
-    cluster.declare("CREATE TABLE d (note1 text, note2 text, farenheit int)");
-    cluster.send("d", TestRecord::new("k", r#"{"note1":"x","fahrenheit":80}"#));
+    cluster.declare("CREATE TABLE d (note1 text, note2 text)");
+    cluster.declare("CREATE TABLE e (farenheit int)");
+    for topic in ["d", "e"] {
+        cluster.send(topic, TestRecord::new("k", r#"{"note1":"x","fahrenheit":80}"#));
+    }
     assert_eq!(warnings(&cluster, "SELECT note2 FROM d"), [""; 0]);
-    let found = warnings(&cluster, "SELECT farenheit FROM d");
+    let found = warnings(&cluster, "SELECT farenheit FROM e");
     assert!(matches!(&found[..], [only] if only.ends_with("name is fahrenheit")), "{found:?}");
 }
 

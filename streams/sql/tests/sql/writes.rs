@@ -225,6 +225,7 @@ fn invalid_writes_have_sqlstates() {
         ("INSERT INTO t VALUES (1, 'x')", "22P02"),
         ("INSERT INTO t VALUES (1, 2, '\"3\"')", "22000"),
         ("INSERT INTO t VALUES (1, 2) ON CONFLICT DO NOTHING", "0A000"),
+        ("INSERT INTO t VALUES (1, (SELECT 2))", "0A000"),
         ("DELETE FROM s WHERE _key = 'k'", "0A000"),
         ("DELETE FROM t WHERE a = ANY($1) AND b = ANY($1)", "54000"),
     ] {
