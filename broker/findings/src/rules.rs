@@ -376,9 +376,9 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
                  intact, so never on a single broker. If a tiered topic has uploaded it, lower \
                  local.retention.ms to read it from the store. Without any intact copy, move its readers \
                  past it, or restore a backup. Compacted records and the cluster's metadata need a replica \
-                 without any damage, and so do all records before cluster version 6. If no node has intact \
-                 metadata, first read \"Damaged metadata\" in docs/operate/troubleshooting.md: a restarted \
-                 node then needs a repair by hand. Check the kernel log for disk errors:",
+                 without any damage, and so may all records until an upgrade is finished. If no node has \
+                 intact metadata, first read \"Damaged metadata\" in docs/operate/troubleshooting.md: a \
+                 restarted node then needs a repair by hand. Check the kernel log for disk errors:",
                 kernel_log,
             ),
         ),

@@ -34,10 +34,11 @@ const METADATA_RECOVERED: &str = "The cluster continues with the metadata of thi
                                   ready. Then `vltava cluster recover` lists the partitions that still \
                                   have no leader.";
 const OLD_SETTINGS: &str = "Older settings may return, such as a shorter retention or another cleanup policy. \
-                            From cluster version 6 on, retention and compaction of your topics therefore \
-                            pause until you confirm their settings with `vltava cluster resume-retention`. \
-                            Before that version, the older settings apply at once and may delete records: \
-                            copy the data directories first.";
+                            Retention and compaction of your topics therefore pause until you confirm their \
+                            settings with `vltava cluster resume-retention`. They may not pause if an \
+                            upgrade of the cluster is unfinished, or has only just ended. In that case, the \
+                            older settings can delete records at once, so copy the data directories \
+                            first.";
 const OLD_ACCESS: &str = "Deleted users, old passwords and revoked permissions may return. After the recovery, \
                           check `vltava user list` and `vltava acl list`, and repeat recent changes.";
 const METADATA_HAS_LEADER: &str = "Nothing was changed: the cluster's metadata has a leader. `vltava \
