@@ -216,6 +216,11 @@ pub(super) fn view_stops_if_records_expire_unread() -> Tested {
     await_spent(&broker, "totals", 7)?;
     eventually("the view stops", || Ok(sql.report("v")?["state"] == "stopped"))?;
     await_spent(&broker, "v", 2)?;
+    let (has_run, said) = script(&broker, "SELECT spent FROM v", &[])?;
+    assert!(!has_run && said.contains("v is not up to date"), "{said}");
+    eventually("the flow page marks the view", || {
+        Ok(sql.request("GET /console/api/flow", "")?.body.contains(r#""views":["v"]"#))
+    })?;
 
     let report = sql.report("v")?.to_string();
     assert!(report.contains("offsets 3 to 7 of orders-0 were deleted"), "{report}");
