@@ -12,6 +12,6 @@ CREATE INDEX ON items (id);
 
 CREATE TABLE sales (shop text, item bigint, amount integer, PRIMARY KEY (shop, item));
 INSERT INTO sales VALUES ('Brno', 1, 3), ('Brno', 2, 4), ('Praha', 1, 5), ('Praha', 7, NULL);
-CREATE INDEX ON sales (shop, item);
+CREATE INDEX ON sales USING btree (shop, item);
 
 CREATE TABLE public.notes (id integer PRIMARY KEY, note text);

@@ -74,6 +74,11 @@ const HINTS: &[(&str, &str, &str)] = &[
         "EXPLAIN with options",
         "write EXPLAIN alone, which shows the plan and does not run it",
     ),
+    (
+        "create unique index",
+        "UNIQUE index",
+        "leave out UNIQUE: only a table's key can have an index",
+    ),
     ("merge into", "MERGE", "INSERT replaces the row that has the same primary key"),
     ("listen|notify", "LISTEN or NOTIFY", "a cursor for a query with EMIT CHANGES follows a topic"),
     ("prepare|execute", "PREPARE or EXECUTE", "let the driver prepare the statement"),

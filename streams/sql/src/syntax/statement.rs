@@ -191,7 +191,9 @@ impl Cursor<'_> {
             self.name()?;
             self.expect("ON")?;
         }
-        Ok(Statement::CreateIndex { table: self.table_name()?, columns: self.columns()? })
+        let table = self.table_name()?;
+        self.eat("USING BTREE");
+        Ok(Statement::CreateIndex { table, columns: self.columns()? })
     }
 
     fn create_table(&mut self, or_replace: bool) -> Parsed<Statement> {
