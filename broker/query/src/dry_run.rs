@@ -197,8 +197,8 @@ impl Catalog for Topics {
         self.cluster.may_write(topic)
     }
 
-    /// While queries hold their whole pool, that of sessions lets a tool still connect. A listing gets a third
-    /// of what its user may have of either pool, so that its query can still start.
+    /// If queries hold their whole pool, it uses that of sessions, so that a tool can still connect. It takes
+    /// at most a third of what its user may have of either pool, so that its query can still start.
     fn reserve(&self, bytes: usize) -> Result<Reserved, SqlError> {
         for of in [Use::Queries, Use::SqlSessions] {
             let pool = self.access.memory(of);

@@ -209,10 +209,13 @@ impl Run {
                 Some(Scan::new(&plan.reads, counts(), &merge, limits.bytes_max)),
             ),
         };
+        // Tools join relations of the catalog that have no matches, which is no mistake.
+        let reads_only_catalog = plan.reads.iter().all(|it| is_computed_topic(&it.topic))
+            && plan.tree.uses.catalog.is_some();
         let mut run = Self {
             inputs,
             scan,
-            join_keys: JoinKeys::new(nodes),
+            join_keys: JoinKeys::new(if reads_only_catalog { &[] } else { nodes }),
             newest: Timestamp::NONE,
             calls: Calls::default(),
             fields: FieldCheck::new(plan),

@@ -88,6 +88,7 @@ fn output(login: &Login, command: &mut Command, input: &str) -> Tested<String> {
     let output = login.run(command, input)?;
     report::attach("error messages", &output.stderr);
     assert!(!output.stderr.contains("__pg_catalog"), "a warning names an internal topic");
+    assert!(!output.stderr.contains("found no match"), "a join of the catalog has a warning");
     Ok(output.stdout)
 }
 
