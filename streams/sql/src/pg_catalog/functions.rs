@@ -139,7 +139,9 @@ pub(crate) fn find(call: &Call) -> Option<(ColumnType, Reads, Body)> {
 /// The result type of a cast to a type that only the catalog has.
 pub(crate) fn cast_type(to: &TypeName) -> Option<ColumnType> {
     let is_known = match to.name.text.trim_end_matches("[]") {
-        "oid" | "name" | "regclass" | "regtype" | "regnamespace" | "regproc" => true,
+        "oid" | "name" | "regclass" | "regtype" | "regnamespace" | "regproc" | "regprocedure" => {
+            true
+        }
         "char" => to.name.is_quoted(),
         _ => false,
     };

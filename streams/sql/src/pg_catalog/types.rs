@@ -159,7 +159,7 @@ pub(super) fn column_type(name: &str) -> Option<ColumnType> {
         "oidvector" => Some(ColumnType::BigInt.array()),
         "anyarray" => Some(ColumnType::Text.array()),
         "name" | "char" | "aclitem" | "pg_node_tree" | "pg_lsn" | "bytea" | "regclass"
-        | "regtype" | "regnamespace" | "regproc" => Some(ColumnType::Text),
+        | "regtype" | "regnamespace" | "regproc" | "regprocedure" => Some(ColumnType::Text),
         _ => {
             let name = Name { text: name.to_owned(), span: Span::default() };
             ColumnType::named(&TypeName { name, args: Vec::new() })
