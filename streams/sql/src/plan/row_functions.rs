@@ -152,7 +152,7 @@ impl Names<'_, '_> {
             self.program(&call)?;
             self.binder.check_third_dialect(&format!("{text} in FROM"), *span)?;
             if lists_keys(text) {
-                return Ok(table::parts(text, args));
+                return Ok(vec![table::keys(text, &args[0])]);
             }
             let array = Expr { kind: ExprKind::Array(vec![call.clone()]), span: *span };
             return Ok(vec![Elements { model: call, ..Elements::of("", &array) }]);

@@ -146,20 +146,27 @@ fn unnest(names: &mut Names<'_, '_>, arrays: &[Expr]) -> Result<Vec<Elements>, S
 
 /// The columns `key` and `value` of the fields of an object. The values have the type `ty`.
 fn fields<const IS_SORTED: bool>(object: &Expr, ty: ColumnType) -> Vec<Elements> {
-    let keys: List = |object, arena| entries(object, IS_SORTED, |name, _| Value::Text(name), arena);
+    let names: List =
+        |object, arena| entries(object, IS_SORTED, |name, _| Value::Text(name), arena);
     let values: List = if ty == Text {
         |object, arena| texts(entries(object, IS_SORTED, |_, value| value, arena)?, arena)
     } else {
         |object, arena| without_nulls(entries(object, IS_SORTED, |_, value| value, arena)?, arena)
     };
     vec![
-        Elements::of_json("key", object, keys, Text),
+        Elements::of_json("key", object, names, Text),
         Elements::of_json("value", object, values, ty),
     ]
 }
 
+/// The column of `jsonb_object_keys` or `json_object_keys`.
+pub(super) fn keys(function: &str, object: &Expr) -> Elements {
+    let fields = if function.starts_with("jsonb") { fields::<true> } else { fields::<false> };
+    Elements { name: String::new(), ..fields(object, Text).remove(0) }
+}
+
 /// The column with the texts in the array that a function returns.
-pub(super) fn parts(function: &str, args: &[Expr]) -> Vec<Elements> {
+fn parts(function: &str, args: &[Expr]) -> Vec<Elements> {
     let array = Expr::call(function, args[0].span, args.to_vec());
     vec![Elements { model: cast(null(&array), Text), ..Elements::of("", &array) }]
 }
