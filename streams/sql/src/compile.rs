@@ -523,8 +523,8 @@ impl Plan {
     }
 
     /// For each of [`Self::columns`], the type that all its values certainly have. It is `None` before
-    /// dialect 3, for a `*`, for JSON, and for a value that is computed from JSON in a way that leaves its
-    /// type open.
+    /// dialect 3, for a `*`, for a JSON field, and for a value that is computed from one in a way that leaves
+    /// its type open.
     pub fn column_types(&self) -> &[Option<ColumnType>] {
         &self.tree.uses.column_types
     }

@@ -86,7 +86,7 @@ impl Binder<'_> {
                 }
             }
         }
-        self.uses.column_types = output.fields.iter().map(|it| self.certain_type(it.1)).collect();
+        self.uses.column_types = output.fields.iter().map(|it| self.result_type(it.1)).collect();
         if let Some(create) = create {
             self.bind_target(create, &mut output, &mut rows.node, &field_spans)?;
             self.choose(&rows.node)?;

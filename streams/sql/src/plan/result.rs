@@ -91,10 +91,13 @@ impl Binder<'_> {
         Ok(())
     }
 
+    /// Like [`Self::certain_type`], but it can also be `jsonb`.
+    pub(super) fn result_type(&mut self, slot: Slot) -> Option<ColumnType> {
+        self.certain_type(slot).or_else(|| self.shape(slot, Basis::Certain).scalar())
+    }
+
     fn declared_type(&mut self, slot: Slot, span: Span) -> TypeName {
-        let is_jsonb = self.shape(slot, Basis::Certain).scalar() == Some(ColumnType::Jsonb);
-        let ty = self.certain_type(slot).or(is_jsonb.then_some(ColumnType::Jsonb));
-        let text = match ty {
+        let text = match self.result_type(slot) {
             None => ANY.to_owned(),
             // A declaration has these types under their short names.
             Some(ColumnType::Array(time)) if time.is_time() => {
@@ -111,7 +114,7 @@ impl Binder<'_> {
         TypeName { name: Name { text, span }, args }
     }
 
-    /// As in PostgreSQL, only a declared column and the result of a cast have a modifier, and a union of them.
+    /// As in PostgreSQL, only declared columns, the results of casts, and their unions have a modifier.
     pub(super) fn written_modifier(&self, slot: Slot) -> Modifier {
         let column = &self.columns[slot];
         let parts = column.parts.iter().map(|part| self.written_modifier(*part));

@@ -397,7 +397,7 @@ impl<'a> Execution<'a> {
             (Some(to), Some(ty)) if ty.is_time() || ty == ColumnType::Interval => {
                 to.apply(ty.cast().apply(value, false, self.arena)?, false, self.arena)
             }
-            (Some(to), Some(ty @ ColumnType::Array(_))) => {
+            (Some(to), Some(ty)) if ty != ty.element() || to.after(ty.cast()).prints_json() => {
                 to.after(ty.cast()).apply(value, false, self.arena)
             }
             _ => self.assign(
