@@ -206,8 +206,8 @@ impl Runner<'_> {
         self.send_rows(rows.collect(), Summary::default())
     }
 
-    /// Samples the names of the fields in some topics, and their types in others. A listing of all columns can
-    /// need thousands of samples, so those are smaller, and their memory is reserved.
+    /// Samples the names of the fields in some topics, and their types in others. A listing of all columns
+    /// can need thousands of samples, so those are smaller, and their memory is reserved.
     pub(super) fn sample_all(
         &mut self,
         names: &BTreeSet<String>,
@@ -224,7 +224,7 @@ impl Runner<'_> {
             "the columns of {count} topics come from about {records} of their newest records, so rare \
              fields may be missing; select fewer tables, or declare their columns"
         )))?;
-        // Each wait checks the permissions of all topics that are being read, which would take quadratic time.
+        // Each wait checks the permissions of all topics in this list, which would take quadratic time.
         let watched = self.session.topics.len();
         for topic in shapes {
             self.sample_shape(topic, records)?;

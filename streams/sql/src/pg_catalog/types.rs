@@ -97,7 +97,7 @@ pub(super) fn rows() -> Vec<Json> {
     rows.collect()
 }
 
-/// The rows of `pg_cast`. As in PostgreSQL, it omits the casts that parse or print a text, and those of arrays.
+/// The rows of `pg_cast`. As in PostgreSQL, it omits the casts of arrays, and most of those with texts.
 pub(super) fn casts() -> Vec<Json> {
     use ColumnType::{Boolean, Integer, Jsonb, Text};
     let pairs =
