@@ -290,6 +290,7 @@ fn only_listed_files_of_the_product_read_the_environment() {
 #[test]
 fn only_listed_files_use_the_default_hasher() {
     let users = [
+        "broker/access/src/commit/conflicts.rs",
         "broker/statements/src/differences.rs",
         "streams/src/operators/disorder.rs",
         "streams/src/simulation/checker.rs",
