@@ -23,7 +23,7 @@ use crate::suite::postgres::PSQL;
 /// The addresses in the recipes, which a test replaces with those of its own servers.
 const BROKER: &str = "127.0.0.1:9092";
 const OTHER_KAFKA: &str = "127.0.0.1:19092";
-const DATABASE: &str = "postgres://localhost/shop";
+const DATABASE: &str = "postgres://localhost:5432/shop";
 const WEBHOOK_PORT: &str = "8003";
 
 /// The pages of `docs/reference/sql` that have commands, in the order in which they use their shared table.
