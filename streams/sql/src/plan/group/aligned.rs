@@ -9,19 +9,31 @@ use std::collections::BTreeSet;
 use super::aggregate_of;
 use crate::ast::{Call, Expr, ExprKind, OrderBy};
 use crate::column::ColumnType;
+use crate::error::SqlError;
 use crate::expr::{canonical, children};
 use crate::plan::scope::Names;
 
+/// The most such lists of a `SELECT`. Each computes the values of all, so the work is quadratic.
+const LISTS_MAX: usize = 32;
+
 impl Names<'_, '_> {
     /// Chooses one order for the lists in the expressions of a grouped `SELECT`.
-    pub(in crate::plan) fn align_lists(&mut self, expressions: &[&Expr]) {
+    pub(in crate::plan) fn align_lists(&mut self, expressions: &[&Expr]) -> Result<(), SqlError> {
         let is_needed = self.binder.rules.aligns_lists;
         let Some(group) = self.group.as_mut().filter(|it| is_needed && it.is_over_table) else {
-            return;
+            return Ok(());
         };
         let mut values = Vec::new();
         for expr in expressions {
             collect_values(expr, &mut values);
+        }
+        if let Some(value) = values.get(LISTS_MAX) {
+            let message = format!("a SELECT can collect {LISTS_MAX} lists without an order");
+            return Err(SqlError::new(
+                value.span,
+                message,
+                "add ORDER BY to the arguments of each",
+            ));
         }
         let mut seen = BTreeSet::new();
         values.retain(|value| seen.insert(canonical(value)));
@@ -31,6 +43,7 @@ impl Names<'_, '_> {
             let kind = ExprKind::Cast { value, to: ColumnType::Text.written(span), is_try: false };
             group.list_order = Some(Expr { kind, span });
         }
+        Ok(())
     }
 }
 

@@ -38,8 +38,7 @@ impl Names<'_, '_> {
             });
         }
         self.group_by(&by, &select.grouping_sets, rows, select.span)?;
-        self.align_lists(&expressions(select).map(|(expr, _)| expr).collect::<Vec<_>>());
-        Ok(())
+        self.align_lists(&expressions(select).map(|(expr, _)| expr).collect::<Vec<_>>())
     }
 }
 
