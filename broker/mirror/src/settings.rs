@@ -26,7 +26,8 @@ const ALWAYS_COPIED: [&str; 10] = [
 
 const TIERED: &str = "remote.storage.enable";
 
-/// These only tell Vltava's SQL how to read a topic. Kafka would reject them, and its copy does not need them.
+/// These only tell Vltava's SQL how to read a topic. Kafka would reject them, and its copy does not need
+/// them.
 const OF_SQL: [&str; 4] = [INDEX, INDEX_COLUMNS, ROWS, TABLE];
 
 /// The effective settings of a topic.
