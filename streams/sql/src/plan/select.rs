@@ -4,7 +4,7 @@ mod grouping;
 mod ranking;
 mod sets;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vltava_schemas::Type;
 
@@ -50,6 +50,8 @@ struct Projection {
     has_header: bool,
     /// Whether a column without an alias keeps its name although an earlier one has it.
     repeats_names: bool,
+    /// For each name without `AS`, the number before which all its numbered forms are taken.
+    numbers: BTreeMap<String, usize>,
     /// Whether it has `DISTINCT`, after which only its columns can be sort keys.
     is_distinct: bool,
 }
@@ -397,11 +399,7 @@ impl Projection {
             names.binder.alias_of_column(alias)
         } else {
             let plain = names.column_name(expr).unwrap_or_else(|| "column".to_owned());
-            let numbered = (2..=self.items.len() + 1).map(|number| format!("{plain}_{number}"));
-            let explicit = self.items.iter().filter(|item| !item.is_implicit);
-            let taken: BTreeSet<_> = explicit.filter_map(|item| item.name.as_ref()).collect();
-            let is_free = |name: &String| self.repeats_names || !taken.contains(name);
-            std::iter::once(plain.clone()).chain(numbered).find(is_free).unwrap_or_default()
+            if self.repeats_names { plain } else { self.free_name(&plain) }
         };
         if name == "_topic" && !matches!(expr.kind, ExprKind::Path(_)) {
             names.binder.columns[slot].prefix = prefix(expr).unwrap_or_default();
@@ -409,6 +407,18 @@ impl Projection {
         let span = alias.as_ref().map_or(expr.span, |alias| alias.span);
         names.binder.check_size(span, self.items.len())?;
         self.push(Item { name: Some(name), slot, span, is_implicit: false, input: None })
+    }
+
+    /// The first of `plain`, `plain_2`, `plain_3` and so on that no explicit item has.
+    fn free_name(&mut self, plain: &str) -> String {
+        let number = self.numbers.entry(plain.to_owned()).or_insert(1);
+        loop {
+            let name = if *number == 1 { plain.to_owned() } else { format!("{plain}_{number}") };
+            *number += 1;
+            if !self.items.iter().any(|it| !it.is_implicit && it.name.as_ref() == Some(&name)) {
+                return name;
+            }
+        }
     }
 
     fn add_fields(&mut self, names: &mut Names<'_, '_>, object: &Expr) -> Result<(), SqlError> {
