@@ -24,7 +24,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId, TopicName};
 use vltava_sql::Declaration;
 
-use super::freshness::ChangedInput;
+use super::freshness::BoundInput;
 use super::{Access, Action, actions};
 
 impl Access {
@@ -267,9 +267,11 @@ impl Access {
         };
         let image = self.node.metadata.image();
         let current = image.topic(topic).and_then(|it| it.config.get(TABLE));
+        let declared = current.and_then(|text| Declaration::parse(text).ok());
         let is_repair = image.statements.values().any(|it| {
-            it.uses.reads.contains_key(topic)
-                && ChangedInput::find(&self.node, &image, &it.uses).is_some()
+            it.uses.is_view
+                && it.uses.reads.contains_key(topic)
+                && !BoundInput::new(&it.uses, topic).accepts(declared.as_ref())
         });
         let extends = |old: &str| {
             // Otherwise the older copy of a view could remove a column that a later view reads.

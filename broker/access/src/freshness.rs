@@ -26,7 +26,7 @@ use vltava_sql::SqlError;
 pub use self::catch_up::{Reports, start};
 use self::commits::{OwnCommits, Unconfirmed};
 use self::graph::{Basis, Graph};
-pub use self::inputs::{ChangedInput, reads_alike};
+pub use self::inputs::{BoundInput, ChangedInput};
 use self::report::Report;
 pub use self::requests::{AwaitStable, ReachOffsets};
 use self::round::{Lag, Outcome};

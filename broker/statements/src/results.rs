@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vltava_access::Node;
-use vltava_access::freshness::reads_alike;
+use vltava_access::freshness::BoundInput;
 use vltava_access::statements::MissingPermission;
 use vltava_base::tasks::spawn_blocking;
 use vltava_metadata::MetadataImage;
@@ -94,28 +94,15 @@ impl<'i> Redeclaration<'i> {
         })
     }
 
-    /// The declaration that the table had when a reader was created, if it had one.
-    fn copy_of(&self, reader: &Statement) -> Option<Declaration> {
-        let table = self.topic.name.as_str();
-        let mut copies = reader.uses.tables.values();
-        Declaration::parse(copies.find(|text| Declaration::name_in(text) == Some(table))?).ok()
+    /// How a reader was bound to the table.
+    fn input_of(&self, reader: &Statement) -> BoundInput<'_> {
+        BoundInput::new(&reader.uses, self.topic.name.as_str())
     }
 
     /// A materialized view that would no longer equal its query.
     fn broken_view(&self) -> Option<Dependent> {
         self.record()?;
-        let table = self.topic.name.as_str();
-        let plain = Declaration::plain(table);
-        let new = self.new.as_ref().unwrap_or(&plain);
-        let is_broken = |view: &Statement| match self.copy_of(view) {
-            Some(copy) => !reads_alike(new, &copy),
-            None => {
-                let start = view.uses.starts.get(table);
-                let becomes_table =
-                    self.new.is_some() && start.is_some_and(|it| it.is_plain_stream);
-                becomes_table || !reads_alike(new, &plain)
-            }
-        };
+        let is_broken = |view: &Statement| !self.input_of(view).accepts(self.new.as_ref());
         let (name, view) = self.readers().find(|(_, it)| it.uses.is_view && is_broken(it))?;
         Some(Dependent::of_statement(name, view))
     }
@@ -166,7 +153,7 @@ impl SqlAccess<'_> {
             let help = |_: &Dependent| "only add columns, or drop that view first";
             return Err(self.rejected_for_dependent(needed.into(), span, help));
         }
-        let copies = change.readers().filter_map(|(_, reader)| change.copy_of(reader));
+        let copies = change.readers().filter_map(|(_, reader)| change.input_of(reader).copy);
         if let Some(columns) = change.retyped(copies) {
             notes.push(format!(
                 "The readers of {table} keep the old types of these columns until they are rebuilt, and \

@@ -3,8 +3,6 @@
 //! A view keeps the kinds and the declarations that its inputs had when it was created. SQL rejects a change
 //! that would break it, but Kafka's requests can delete a topic or change any of its settings.
 
-use std::cell::LazyCell;
-
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::image::TopicImage;
@@ -34,9 +32,6 @@ enum Change {
 impl ChangedInput {
     /// The first such input, if the statement is a materialized view. Missing topics are skipped.
     pub fn find(node: &Node, image: &MetadataImage, uses: &Uses) -> Option<Self> {
-        let copies = LazyCell::new(|| {
-            uses.tables.values().filter_map(|it| Declaration::parse(it).ok()).collect::<Vec<_>>()
-        });
         let is_table = |topic: &TopicImage| {
             topic.config.get(ROWS).is_some_and(|rows| rows == ROWS_TABLE)
                 || node.partitions.effective(image, topic).cleanup_policy.compact
@@ -50,21 +45,18 @@ impl ChangedInput {
             if image.materialized_view(input).is_some() {
                 return None;
             }
-            let plain = Declaration::plain(input);
-            let copy = copies.iter().find(|it| it.topic == *input);
-            let is_plain_stream = start.is_some_and(|it| it.is_plain_stream);
-            let keeps = |copy: &Declaration| {
-                let now = topic.config.get(TABLE).and_then(|it| Declaration::parse(it).ok());
-                now.is_some_and(|now| reads_alike(&now, copy))
-            };
-            match (copy, topic.config.contains_key(TABLE)) {
-                (Some(copy), true) => (!keeps(copy)).then_some(Change::Redeclared),
-                (Some(copy), false) if !reads_alike(&plain, copy) => Some(Change::Undeclared),
-                (Some(_), false) => (!is_table(topic)).then_some(Change::BecameStream),
-                (None, true) => (is_plain_stream || !keeps(&plain)).then_some(Change::Declared),
-                (None, false) => {
-                    (is_plain_stream && is_table(topic)).then_some(Change::BecameTable)
-                }
+            let bound = BoundInput::new(uses, input);
+            let has_copy = bound.copy.is_some();
+            if let Some(text) = topic.config.get(TABLE) {
+                let is_kept = Declaration::parse(text).is_ok_and(|now| bound.accepts(Some(&now)));
+                let change = if has_copy { Change::Redeclared } else { Change::Declared };
+                (!is_kept).then_some(change)
+            } else if !bound.accepts(None) {
+                Some(Change::Undeclared)
+            } else if has_copy {
+                (!is_table(topic)).then_some(Change::BecameStream)
+            } else {
+                (bound.is_plain_stream && is_table(topic)).then_some(Change::BecameTable)
             }
         };
         let mut inputs = uses.reads.keys().filter(|_| uses.is_view);
@@ -104,8 +96,35 @@ impl ChangedInput {
     }
 }
 
+/// How a statement read one of its inputs when it was created.
+#[derive(Debug)]
+pub struct BoundInput<'a> {
+    topic: &'a str,
+    /// The declaration that the topic had, if it had one.
+    pub copy: Option<Declaration>,
+    is_plain_stream: bool,
+}
+
+impl<'a> BoundInput<'a> {
+    /// `topic` is an input of the statement with these `uses`.
+    pub fn new(uses: &Uses, topic: &'a str) -> Self {
+        // Most declarations of other inputs need not be parsed.
+        let texts = uses.tables.values().filter(|text| text.contains(topic));
+        let copy = texts.filter_map(|it| Declaration::parse(it).ok()).find(|it| it.topic == topic);
+        let is_plain_stream = uses.starts.get(topic).is_some_and(|it| it.is_plain_stream);
+        Self { topic, copy, is_plain_stream }
+    }
+
+    /// Whether a materialized view still equals its query if the topic has this declaration, or none.
+    pub fn accepts(&self, table: Option<&Declaration>) -> bool {
+        let plain = Declaration::plain(self.topic);
+        let becomes_table = self.is_plain_stream && self.copy.is_none() && table.is_some();
+        !becomes_table && reads_alike(table.unwrap_or(&plain), self.copy.as_ref().unwrap_or(&plain))
+    }
+}
+
 /// Whether a view that was bound with `copy` has the result that it would have with the declaration `now`.
-pub fn reads_alike(now: &Declaration, copy: &Declaration) -> bool {
+fn reads_alike(now: &Declaration, copy: &Declaration) -> bool {
     // A new statement of a pipeline may add and reorder the columns of its table.
     let keeps_result = copy.is_derived()
         && !now.decodes_keys()

@@ -155,7 +155,11 @@ fn view_fails_while_its_table_has_another_declaration(broker: &Broker) -> Tested
     owner.execute(&format!(
         "CREATE {table}; INSERT INTO owed VALUES (2, 10);
          CREATE MATERIALIZED VIEW owed_sum AS SELECT sum(v) AS n FROM owed;
-         CREATE MATERIALIZED VIEW owed_top AS SELECT max(n) AS n FROM owed_sum"
+         CREATE MATERIALIZED VIEW owed_top AS SELECT max(n) AS n FROM owed_sum;
+         CREATE TABLE debtors (id int PRIMARY KEY);
+         CREATE MATERIALIZED VIEW debts AS SELECT v FROM owed JOIN debtors USING (id);
+         CREATE OR REPLACE TABLE debtors (id int PRIMARY KEY, city text);
+         CREATE VIEW debtor_cities AS SELECT city FROM debtors"
     ))?;
     let select = "SELECT n FROM owed_top";
     let cause =
@@ -169,6 +173,9 @@ fn view_fails_while_its_table_has_another_declaration(broker: &Broker) -> Tested
 
     cli(broker, "topic,alter,owed,--config,vltava.table=CREATE TABLE \"owed\" (\"v\" text)", "")?;
     assert_eq!(failure(&mut owner.client, select), format!("{cause} got another declaration"));
+    // Only the changed input can return to the declaration with which `debts` was created.
+    let without_city = "CREATE OR REPLACE TABLE debtors (id int PRIMARY KEY)";
+    assert_eq!(code(owner.client.batch_execute(without_city)), "2BP01");
     owner.execute(&format!("CREATE OR REPLACE {table}"))?;
     assert_eq!(rows_after_repair(&mut owner, "owed_top")?, ["7.3"]);
     Ok(())
