@@ -6,6 +6,7 @@
 use std::mem::take;
 
 use vltava_schemas::Type;
+use vltava_streams::weighted::planted;
 
 use super::conditions::Condition;
 use super::correlation::Outer;
@@ -103,7 +104,8 @@ impl<'a> Binder<'a> {
     /// In a view, and within a subquery of an expression, a stream is the table of all its records.
     fn source(&mut self, relation: &'a ast::Relation) -> Result<Joined, SqlError> {
         let mut joined = self.relation(relation)?;
-        if self.has_only_tables || !self.enclosing.is_empty() && joined.window.is_none() {
+        let is_in_view = self.has_only_tables && !planted("a lookup in a view");
+        if is_in_view || !self.enclosing.is_empty() && joined.window.is_none() {
             joined.rows = self.weighted(joined.rows);
         }
         Ok(joined)

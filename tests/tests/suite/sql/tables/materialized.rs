@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_sql::{Choices, DIALECT, Plan};
 use vltava_streams::OperatorKind;
+use vltava_streams::weighted::plant;
 
 use super::history::{self, Event, INVALID, STREAM, TOPICS};
 use super::log::Log;
@@ -66,6 +67,22 @@ pub(crate) fn check(seeds: Range<u64>, postgres: &mut Postgres<'_>) {
     println!("of {cases} cases, these had rows that were compared with PostgreSQL: {covered:?}");
     assert!(failed.is_empty(), "{} of {cases} cases fail, with the seeds {failed:?}", failed.len());
     assert!(covered.len() == 6 && covered.values().all(|count| *count >= cases / 25));
+}
+
+/// Checks that a view fails if it looks up a table once for each record, as a pipeline does.
+pub(super) fn find_planted_lookup(postgres: &mut Postgres<'_>) {
+    let statement =
+        "SELECT b.j, count(*) AS n FROM events a JOIN declared b ON a.j = b.k GROUP BY b.j";
+    let mut error_of = |seed| {
+        let outcome = run(statement, ChaCha8Rng::seed_from_u64(seed), postgres);
+        outcome.err().map(|error| error.to_string())
+    };
+    plant(Some("a lookup in a view"));
+    let failed = (0..20).find_map(|seed| Some((seed, error_of(seed)?)));
+    plant(None);
+    let (seed, error) = failed.expect("a case finds the lookup");
+    assert!(error.contains("(+) differs from"), "the view must run, and have wrong rows: {error}");
+    assert_eq!(error_of(seed), None);
 }
 
 /// Replaces some of the tables of a statement by streams.

@@ -102,6 +102,7 @@ pub(crate) fn find_planted_bugs(postgres: &mut Postgres<'_>) {
         }
     }
     assert!(missed.is_empty(), "no case finds {missed:?}");
+    super::materialized::find_planted_lookup(postgres);
 }
 
 impl Case {
