@@ -3,6 +3,8 @@
 //! A statement is stored as text, with the number of its dialect. The binder and the lowering never compare
 //! that number, but test named flags. The flags of a released dialect must never change.
 
+use vltava_streams::weighted::planted;
+
 use crate::ast::{CreateTable, Expr, ExprKind, Name};
 use crate::catalog::{Catalog, FIRST_DIALECT, SECOND_DIALECT, StatementOrigin};
 use crate::declaration::Declaration;
@@ -96,6 +98,13 @@ pub(crate) struct Rules {
     pub(crate) groups_below_joins: bool,
 }
 
+/// Builds [`Rules`]. A planted bug with the name of a flag inverts that flag.
+macro_rules! rules {
+    ($($flag:ident: $is_set:expr,)*) => {
+        Rules { $($flag: $is_set != planted(stringify!($flag)),)* }
+    };
+}
+
 impl Rules {
     /// The rules of a pipeline. Until the cluster is finalized, it has the language of release 1.0.
     pub(crate) fn of_pipeline(catalog: &dyn Catalog) -> Self {
@@ -129,7 +138,7 @@ impl Rules {
 
     /// The plans of one dialect, for the language of the same or another one.
     fn of(plan: u16, language: u16) -> Self {
-        Self {
+        rules! {
             allows_new_constructs: language >= 2,
             has_weights: language >= 2,
             reads_declarations: language >= 2,

@@ -29,7 +29,7 @@ fn has_cycle(plan: &Plan) -> bool {
 }
 
 #[test]
-fn third_dialect_repartitions_only_the_table_on_the_cycle() {
+pub(crate) fn third_dialect_repartitions_only_the_table_on_the_cycle() {
     for is_stored in [false, true] {
         let cluster = Cluster { is_stored, ..cluster() };
         let plan = bind(&cluster).unwrap();

@@ -236,7 +236,7 @@ fn rows_are_combined_only_if_they_cannot_be_late_at_their_window() {
 
 /// A statement is stored as text, so each later release must derive the same plan from it.
 #[test]
-fn plans_of_each_dialect_match_their_samples() {
+pub(crate) fn plans_of_each_dialect_match_their_samples() {
     let mut samples = Samples::new("sql-plans");
     for dialect in [1, 2] {
         for (name, _, query) in QUERIES {
@@ -262,7 +262,7 @@ fn plans_of_each_dialect_match_their_samples() {
 
 /// The rows of a join depend on whether it has chunks, so each later release must make the same choice.
 #[test]
-fn only_dialect_2_keeps_a_rarely_read_side_in_chunks() {
+pub(crate) fn only_dialect_2_keeps_a_rarely_read_side_in_chunks() {
     for (name, _, query) in QUERIES {
         for is_first in [true, false] {
             let plan = plan(&statement(WINDOWS[0], ["sum(n)", "max(n)"], query), 1, is_first);

@@ -153,7 +153,7 @@ fn query_merges_large_sessions() {
 }
 
 #[test]
-fn second_dialect_keeps_its_sets() {
+pub(crate) fn second_dialect_keeps_its_sets() {
     let mut driver = driver(false, "keep = '1 hour'", "count(DISTINCT v) AS n", GROUP);
     driver.send("a", record(0, 0, &json!([1, 2, 1])));
     assert_eq!(results(&mut driver).last(), Some(&json!({ "n": 2 })));

@@ -357,7 +357,7 @@ fn record_with_many_header_names_fails_except_in_a_pipeline_of_the_first_dialect
 }
 
 #[test]
-fn long_key_fails_except_in_a_pipeline_of_the_first_dialect() {
+pub(crate) fn long_key_fails_except_in_a_pipeline_of_the_first_dialect() {
     let mut cluster = Cluster::default();
     cluster.create("t");
     let window = "count(*) AS n FROM TUMBLE(t, _time, INTERVAL '1 s') GROUP BY window_start, _key";

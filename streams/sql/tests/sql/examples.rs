@@ -14,6 +14,7 @@
 //! -- rejected part of the reason                            each rejected record
 //! -- error at WORD: part of the message and the help
 //! -- plan part of the text of EXPLAIN
+//! -- flag has_weights                                       it fails if this flag is inverted: see rules.rs
 //! ```
 //!
 //! The value `null` is a tombstone. A topic keeps its records until another block of the page has new ones
@@ -39,7 +40,7 @@ const REFERENCE: &str = "../../docs/reference/sql";
 /// A text of SQL, with the topics that exist for it.
 pub(crate) struct Example {
     /// The page and the line.
-    place: String,
+    pub(crate) place: String,
     pub(crate) text: String,
     pub(crate) cluster: Cluster,
 }
@@ -105,7 +106,7 @@ fn of_row(line: &str) -> String {
 }
 
 /// The rest of the comments that start with a word.
-fn comments<'a>(text: &'a str, word: &str) -> Vec<&'a str> {
+pub(crate) fn comments<'a>(text: &'a str, word: &str) -> Vec<&'a str> {
     let start = format!("-- {word} ");
     text.lines().filter_map(|line| line.trim().strip_prefix(&start)).collect()
 }
@@ -201,7 +202,7 @@ fn are_matched<T>(
 }
 
 impl Example {
-    fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let mut cluster = self.cluster.clone();
         let mut all = Answer::default();
         let mut plans = String::new();

@@ -388,7 +388,7 @@ fn replacement_is_rejected_if_another_aggregate_has_the_same_text() {
 }
 
 #[test]
-fn different_arguments_with_the_same_text_share_no_state() {
+pub(crate) fn different_arguments_with_the_same_text_share_no_state() {
     let nested = r#"SELECT sum(o."a.b") AS c, sum(o.a.b) AS s FROM a"#;
     for (query, has_first_dialect, expected) in [
         (nested, true, r#"{"c":2,"s":2}"#),
@@ -417,7 +417,7 @@ fn different_arguments_with_the_same_text_share_no_state() {
 }
 
 #[test]
-fn shared_marks_match_their_samples() {
+pub(crate) fn shared_marks_match_their_samples() {
     let mut samples = Samples::new("sql-marks");
     let counts =
         "count(DISTINCT n) AS a, sum(DISTINCT n) FILTER (WHERE n < 0) AS b, count(DISTINCT k) AS c";

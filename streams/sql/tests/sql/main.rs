@@ -29,6 +29,7 @@ mod partials;
 mod pg_catalog;
 mod plans;
 mod prepared;
+mod rules;
 mod run;
 mod samples;
 mod scans;

@@ -115,7 +115,7 @@ impl Running {
 }
 
 #[test]
-fn state_grows_with_the_records_only_if_a_note_says_so() {
+pub(crate) fn state_grows_with_the_records_only_if_a_note_says_so() {
     let both = "(SELECT region, amount FROM orders UNION ALL SELECT region, amount FROM refunds) u";
     let extremes = "count(*) AS n, sum(amount) AS total, min(amount) AS least, max(amount) AS most";
     for (query, grows) in [
@@ -369,7 +369,7 @@ fn one_task_needs_only_the_first_shuffle_of_each_input() {
 }
 
 #[test]
-fn pipelines_get_the_new_plans_only_in_dialect_3() {
+pub(crate) fn pipelines_get_the_new_plans_only_in_dialect_3() {
     let text = "CREATE PIPELINE p AS INSERT INTO p SELECT zone, sum(amount) AS n \
         FROM TABLE(orders) o JOIN regions r ON o.region = r.id GROUP BY zone";
     for has_third_dialect in [false, true] {

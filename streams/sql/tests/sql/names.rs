@@ -33,7 +33,7 @@ fn assert_rejected(cluster: &Cluster, query: &str, expected: &str) {
 }
 
 #[test]
-fn key_does_not_become_the_first_message() {
+pub(crate) fn key_does_not_become_the_first_message() {
     for query in [GROUP, WORKER] {
         assert_rejected(&with_key(Protobuf, BOTH, DEBIT), query, "Debit could become Credit");
         assert_eq!(result(&with_key(Protobuf, BOTH, CREDIT), query).as_deref(), Ok(CREDIT));

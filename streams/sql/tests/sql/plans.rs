@@ -173,7 +173,7 @@ fn keys_are_checked_where_a_pipeline_relies_on_their_partitions() {
 
 /// The counts of a join's matches are stored under its name.
 #[test]
-fn lookup_keeps_its_name_in_a_replacement() {
+pub(crate) fn lookup_keeps_its_name_in_a_replacement() {
     for start in ["a", "a LEFT", "a CROSS JOIN UNNEST(a.list) AS e LEFT"] {
         let program = program(&format!("SELECT b.n FROM {start} JOIN TABLE(b) b ON a.x = b._key"));
         let lookup = program.nodes().iter().find(|node| node.operator.is_join()).unwrap();
@@ -342,7 +342,7 @@ fn longest_chain_of_named_queries_fits_the_stack() {
 }
 
 #[test]
-fn right_side_of_an_inner_join_is_tested_before_and_after_it_is_stored() {
+pub(crate) fn right_side_of_an_inner_join_is_tested_before_and_after_it_is_stored() {
     // With an interval below a second, each stored record has its own row.
     let join = |kind: &str, least: u8| {
         program(&format!(
@@ -374,4 +374,18 @@ fn condition_on_the_right_side_of_a_join_fails_no_row_without_a_match() {
     }
     let results = driver.read("o");
     assert!(results.iter().map(TestRecord::value_text).eq([Some(r#"{"v":7}"#)]));
+}
+
+#[test]
+pub(crate) fn row_without_a_place_changes_its_ranking_only_in_dialect_1() {
+    let query = "SELECT n FROM (SELECT n, row_number() OVER (PARTITION BY _key ORDER BY n) AS place \
+        FROM a) WHERE place <= 2";
+    for dialect in [1, 2] {
+        let mut driver = TestDriver::new(program_in(dialect, query));
+        let [_, full, later] = [1, 2, 3].map(|n| {
+            driver.send("a", TestRecord::new("k", format!(r#"{{"n":{n}}}"#)).at(Timestamp(5)));
+            driver.changelog_rows().into_iter().filter(|(key, _)| key[0] == 1).collect::<Vec<_>>()
+        });
+        assert_eq!(later != full, dialect == 1);
+    }
 }

@@ -195,7 +195,7 @@ fn distinct_list_is_sorted_and_has_one_of_equal_values() {
 }
 
 #[test]
-fn only_spelled_keys_add_state_and_only_in_dialect_3() {
+pub(crate) fn only_spelled_keys_add_state_and_only_in_dialect_3() {
     for input in ["t", "TABLE(t)"] {
         let run = |has_third_dialect, a: &str| {
             let mut driver =

@@ -232,3 +232,14 @@ fn invalid_writes_have_sqlstates() {
         assert_eq!(records(&cluster, text, &[&many]).unwrap_err().state.code(), code, "{text}");
     }
 }
+
+#[test]
+pub(crate) fn delete_by_key_counts_existing_rows_only_in_dialect_3() {
+    for has_third_dialect in [false, true] {
+        let mut cluster = Cluster { has_third_dialect, ..Cluster::default() };
+        cluster.declare("CREATE TABLE t (a int PRIMARY KEY)");
+        let statements = parse("DELETE FROM t WHERE a = 1").unwrap();
+        let write = Write::new(&statements[0], &cluster).unwrap();
+        assert_eq!(write.counts_existing_rows(), has_third_dialect);
+    }
+}
