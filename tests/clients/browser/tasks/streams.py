@@ -90,3 +90,18 @@ def task_guest_finds_only_what_it_may_read(guest):
     guest.open("find?text=tea")
     expect(guest.main.locator("tbody tr")).to_contain_text(["prices"])
     guest.does_not_see("secrets")
+
+
+def task_sql_reports_results_that_are_not_up_to_date(node, admin):
+    node.sql("CREATE MATERIALIZED VIEW priced AS SELECT count(*) AS n FROM prices; PAUSE PIPELINE priced")
+    node.sql("CREATE PIPELINE named AS INSERT INTO named SELECT name, count(*) AS n FROM prices GROUP BY name")
+    node.sql("FLUSH named; PAUSE PIPELINE named")
+    admin.open("sql")
+    admin.fill("Statements", "SELECT n FROM priced")
+    admin.keys("Control+Enter")
+    expect(admin.main.get_by_role("alert")).to_contain_text("priced is not up to date: it is paused; run RESUME")
+    admin.fill("Statements", "SELECT name FROM named")
+    admin.keys("Control+Enter")
+    admin.sees("Done.")
+    expect(admin.main.locator(".notice.warning")).to_contain_text("named is not up to date: the pipeline named is paused")
+    expect(admin.main.locator("td")).to_have_text(["<b>tea</b>"])
