@@ -346,8 +346,7 @@ impl<'a> Runner<'a> {
             nulls: u64,
             example: Option<&'a str>,
         }
-        let invalid =
-            |reason| SqlError::new(topic.span, reason, "DROP TABLE removes a declaration");
+        let invalid = |reason| SqlError::new(topic.span, reason, Declaration::HOW_TO_REMOVE);
         let name = vltava_sql::existing_name(topic, &self.topics)?.text;
         if let Some(view) =
             self.topics.view(&name).map_err(|it| SqlError { span: topic.span, ..it })?

@@ -53,6 +53,10 @@ pub struct Declaration {
 }
 
 impl Declaration {
+    /// The hint for removing a declaration. It never suggests `DROP TABLE`, which can delete the topic.
+    pub const HOW_TO_REMOVE: &str = "to remove a declaration and keep the records, run \
+        `vltava topic alter TOPIC --delete-config vltava.table`";
+
     /// Checks a statement.
     pub fn new(create: &CreateTable) -> Result<Self, SqlError> {
         let mut table = Self::plain(&create.name.text);

@@ -78,7 +78,9 @@ impl Report<'_> {
         if !uncommitted.iter().any(|written| graph.topics.iter().any(|(id, _)| id == written)) {
             return Ok(());
         }
-        let message = format!("{topic} cannot have the uncommitted writes of this transaction");
+        let message = format!(
+            "cannot read {topic}, because it lacks the uncommitted writes of this transaction"
+        );
         let help = "run COMMIT first; the statements of one query string also share a transaction";
         Err(error(SqlState::ActiveSqlTransaction, message, help))
     }

@@ -153,7 +153,7 @@ impl Runner<'_> {
     }
 
     fn declared(&self, name: &Name) -> Result<Option<Declaration>, Stop> {
-        let invalid = |reason| SqlError::new(name.span, reason, "DROP TABLE removes a declaration");
+        let invalid = |reason| SqlError::new(name.span, reason, Declaration::HOW_TO_REMOVE);
         Ok(self.topics.declaration(&name.text).map_err(invalid)?)
     }
 

@@ -17,7 +17,7 @@ use vltava_sql::ast::{Statement, TableName};
 use vltava_sql::response::{Line, Request};
 use vltava_sql::run::Describer;
 use vltava_sql::write::{Record, Staging, Write};
-use vltava_sql::{Argument, Catalog, Span, SqlError, SqlState};
+use vltava_sql::{Argument, Catalog, Declaration, Span, SqlError, SqlState};
 
 use super::prepared::{Execution, Options, Prepared};
 use super::reading::READ_KEY_BYTES;
@@ -295,9 +295,9 @@ impl Runner<'_> {
         let warning = match self.has_other_keys(table) {
             Ok(true) => format!(
                 "{} has records whose keys are not made from its primary key. A table shows only the \
-                 newest record of each _key, so queries may now miss rows; DROP TABLE removes the \
-                 declaration and keeps the records",
-                table.text
+                 newest record of each _key, so queries may now miss rows; {}",
+                table.text,
+                Declaration::HOW_TO_REMOVE
             ),
             Err(Stop::Failed(error)) => format!("the keys were not checked: {}", error.message),
             other => return other.map(drop),

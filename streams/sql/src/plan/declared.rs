@@ -31,7 +31,7 @@ impl Binder<'_> {
         name: &str,
         span: Span,
     ) -> Result<Option<Declaration>, SqlError> {
-        let help = "remove a declaration with DROP TABLE and the name of its topic";
+        let help = Declaration::HOW_TO_REMOVE;
         let found =
             self.catalog.declaration(name).map_err(|reason| SqlError::new(span, reason, help));
         Ok(found?.filter(|table| self.rules.applies(table)))

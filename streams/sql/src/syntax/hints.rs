@@ -92,7 +92,11 @@ const HINTS: &[(&str, &str, &str)] = &[
         "other schema or database",
         "start the names of related topics with the same prefix",
     ),
-    ("for update|for share|for no key|for key share|lock", "locking", "leave it out"),
+    (
+        "for update|for share|for no key|for key share|lock",
+        "locking",
+        "leave it out, and compute a new value in UPDATE, as in SET n = n + 1, which loses no other write",
+    ),
     (
         "vacuum|analyze|reindex|checkpoint|comment on|call|do|create extension|\
          create sequence|create trigger|create type|create procedure",

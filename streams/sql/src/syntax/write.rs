@@ -42,7 +42,9 @@ impl Cursor<'_> {
     }
 
     fn end_insert(&self) -> Parsed<()> {
-        self.reject(&["ON CONFLICT"], "leave it out: a row always replaces the one with its key")?;
+        let help = "leave it out to replace the row with the same key; to keep that row, write \
+                    INSERT … SELECT … WHERE NOT EXISTS (…)";
+        self.reject(&["ON CONFLICT"], help)?;
         self.reject(&["RETURNING"], NO_RETURNING)
     }
 

@@ -68,7 +68,7 @@ impl Target {
     pub(super) fn new(name: &TableName, catalog: &dyn Catalog) -> Result<Self, SqlError> {
         let Name { text, span } = &existing_name(name, catalog)?;
         let rules = Rules::of_query(catalog);
-        let invalid = |reason| SqlError::new(*span, reason, "DROP TABLE removes a declaration");
+        let invalid = |reason| SqlError::new(*span, reason, Declaration::HOW_TO_REMOVE);
         let declared = catalog.declaration(text).map_err(invalid)?.filter(|it| rules.applies(it));
         let is_declared = declared.is_some();
         let table = declared.unwrap_or_else(|| Declaration::plain(text));

@@ -360,7 +360,7 @@ fn view_is_not_read_without_the_writes_of_its_transaction(broker: &Broker) -> Te
     for text in [select, "FLUSH sown"] {
         assert_eq!(
             failure(&mut owner.client, &format!("INSERT INTO seeds VALUES (2); {text}")),
-            "25001 sown cannot have the uncommitted writes of this transaction"
+            "25001 cannot read sown, because it lacks the uncommitted writes of this transaction"
         );
     }
     assert_eq!(owner.read(&format!("INSERT INTO weeds VALUES (3); {select}"))?.0, ["1"]);

@@ -320,7 +320,10 @@ fn keys_with_other_bytes_are_reported() -> Tested {
             &mut client,
             &format!("CREATE OR REPLACE TABLE t (a int, b int, PRIMARY KEY ({key}))"),
         )?;
-        assert_eq!(notices.try_iter().any(|it| it.contains("may now miss rows")), warns);
+        // CREATE TABLE has created this topic, so the advice to drop the table would delete its rows.
+        let warning =
+            "may now miss rows; to remove a declaration and keep the records, run `vltava topic";
+        assert_eq!(notices.try_iter().any(|it| it.contains(warning)), warns);
     }
 
     let register = |ty: &str| {
