@@ -230,7 +230,7 @@ fn leaderless(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option<
         rule: Rule::PartitionsLeaderless,
         title,
         cause,
-        steps: vec![step("To see their replicas:", commands.plain("cluster explain"))],
+        steps: vec![step("To see the missing nodes:", commands.plain("cluster explain"))],
         about: About::Cluster,
     })
 }
