@@ -449,6 +449,12 @@ impl Session {
         if self.unsent_bytes < CHUNK_BYTES { Ok(()) } else { self.flush() }
     }
 
+    /// Sends a line during a wait. It overtakes the lines that have not been flushed.
+    pub(super) fn send_at_once(&self, line: Line) -> Result<(), Stop> {
+        self.room()?.send(vec![line]);
+        Ok(())
+    }
+
     pub(super) fn flush(&mut self) -> Result<(), Stop> {
         let lines = std::mem::take(&mut self.unsent);
         let is_large = std::mem::take(&mut self.unsent_bytes) > 2 * CHUNK_BYTES;

@@ -57,9 +57,19 @@ impl Session {
         loop {
             match wait(&mut self.connection, self.deadline, response.next()).await? {
                 Some(Line::End {}) => return Ok(()),
-                other => self.report(other)?,
+                other => self.report_at_once(other).await?,
             }
         }
+    }
+
+    /// Passes on a line of a statement that may go on waiting for a long time.
+    async fn report_at_once(&mut self, line: Option<Line>) -> Result<(), Stop> {
+        let is_warning = matches!(line, Some(Line::Warning(_)));
+        self.report(line)?;
+        if is_warning {
+            self.connection.flush().await?;
+        }
+        Ok(())
     }
 
     /// Runs a statement that changes rows or the catalog. Returns the number of rows.
@@ -81,6 +91,7 @@ impl Session {
             };
             match line {
                 Ok(Some(Line::End {})) => break,
+                Ok(other) if is_cancelable => self.report_at_once(other).await?,
                 Ok(other) => self.report(other)?,
                 Err(stop @ Stop::Failed(_)) => match response.cancel().await {
                     Some(Line::End {}) => break,

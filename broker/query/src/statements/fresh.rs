@@ -1,8 +1,10 @@
 //! The waits of queries for the statements before their topics, `FLUSH`, and the settings of both.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
 
+use tokio::time::timeout;
 use vltava_access::freshness::Tolerance;
 use vltava_findings::text::excerpt;
 use vltava_protocol::ids::TopicId;
@@ -18,6 +20,8 @@ const ON_ERROR: &str = "vltava.on_error";
 const DIALECT: &str = "vltava.dialect";
 /// The most topics for which a `FLUSH` waits at the same time. It leaves permits for its user's other reads.
 const FLUSHED_AT_ONCE_MAX: usize = 16;
+/// How long a statement without a time limit waits before it says so.
+pub(super) const SILENT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl<'a> Runner<'a> {
     /// Waits until the topics of a plan are fresh enough. The caller must not have a query permit yet.
@@ -90,9 +94,24 @@ impl<'a> Runner<'a> {
 
     /// Waits for topics, as `FLUSH` does. It ends with the client's connection.
     fn flush_topics(&mut self, topics: &[&str], uncommitted: &[TopicId]) -> Result<(), Stop> {
-        let wait = self.session.access().flush(topics, self.tolerance.skips_errors, uncommitted);
-        let warnings = self.session.wait(wait)??;
+        let warnings = {
+            let skips_errors = self.tolerance.skips_errors;
+            let mut wait = pin!(self.session.access().flush(topics, skips_errors, uncommitted));
+            if let Ok(done) = self.session.wait(timeout(SILENT_WAIT_MAX, &mut wait))? {
+                done?
+            } else {
+                self.warn_of_long_wait()?;
+                self.session.wait(wait)??
+            }
+        };
         warnings.into_iter().try_for_each(|it| self.session.send_owned(Line::Warning(it)))
+    }
+
+    /// Tells the client that its statement has waited for [`SILENT_WAIT_MAX`], and where to find the cause.
+    pub(super) fn warn_of_long_wait(&self) -> Result<(), Stop> {
+        let warning = "the statement is still waiting for results: SHOW PIPELINES has the progress, and \
+            `vltava txn list --open` has the transactions that can hold back an input";
+        self.session.send_at_once(Line::Warning(warning.to_owned()))
     }
 
     /// A client of the PostgreSQL port gets a command tag instead of this message.

@@ -15,6 +15,7 @@ use vltava_sql::{SqlError, SqlState, View, without_schema};
 use vltava_statements::Dropped;
 use vltava_streams::PipelineReport;
 
+use super::fresh::SILENT_WAIT_MAX;
 use super::{Runner, confirmation, row};
 use crate::session::Stop;
 
@@ -97,6 +98,7 @@ impl Runner<'_> {
                 Err(error) = self.session.access().catch_up_rebuild(rebuild) => Err(error),
             }
         });
+        let mut waited = Duration::ZERO;
         let reason = loop {
             match self.session.wait(async { timeout(REBUILD_CHECK_INTERVAL, &mut switch).await })? {
                 Ok(Ok(true)) => return Ok(()),
@@ -115,6 +117,10 @@ impl Runner<'_> {
             });
             if let Some(reason) = halted {
                 break reason;
+            }
+            waited += REBUILD_CHECK_INTERVAL;
+            if waited == SILENT_WAIT_MAX {
+                self.warn_of_long_wait()?;
             }
         };
         failed(SqlState::ObjectNotInPrerequisiteState, &reason, "remove the cause, and try again")

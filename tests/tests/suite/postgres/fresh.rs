@@ -408,8 +408,12 @@ fn flush_and_own_writes_wait_for_an_open_transaction(broker: &Broker) -> Tested 
     }
     // Another connection of the user has the same writes.
     let mut pooled = connect(broker, &writer.user)?;
+    let (mut waiting, notices) = connect_with_notices(broker, &writer.user)?;
+    let flush = std::thread::spawn(move || waiting.batch_execute("FLUSH counted"));
     assert!(failure(&mut pooled, select).starts_with("55000 counted is not up to date: an open"));
+    assert!(notices.recv_timeout(TIMEOUT)?.contains("is still waiting"));
     producer.commit_transaction(TIMEOUT)?;
+    flush.join().expect("the client does not panic")?;
     assert_eq!(other.rows("FLUSH counted; SELECT n FROM counted")?, ["2"]);
     assert_eq!(writer.rows("SELECT count(*) FROM blocked")?, ["2"]);
     Ok(())
