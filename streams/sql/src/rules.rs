@@ -101,7 +101,7 @@ pub(crate) struct Rules {
 /// Builds [`Rules`]. A planted bug with the name of a flag inverts that flag.
 macro_rules! rules {
     ($($flag:ident: $is_set:expr,)*) => {
-        Rules { $($flag: $is_set != planted(stringify!($flag)),)* }
+        Rules { $($flag: ($is_set) != planted(stringify!($flag)),)* }
     };
 }
 
