@@ -1,7 +1,8 @@
 -- A plain view stores nothing. Its query runs whenever it is read.
 {{ config(materialized='view') }}
 
-select customer, revenue
-from {{ ref('customer_sales') }}
-order by revenue desc, customer
+select customer::text as customer, count(*) as orders
+from {{ source('shop', 'orders') }}
+group by 1
+order by 2 desc, 1
 limit 3

@@ -35,4 +35,4 @@ models:
         data_tests: [unique, not_null]
 
   - name: best_customers
-    description: The three customers with the highest revenue.
+    description: The three customers with the most orders.
