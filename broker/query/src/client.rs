@@ -242,6 +242,12 @@ impl Client {
 impl Response {
     /// The next line. The last one is [`Line::End`], [`Line::Error`] or [`Line::Confirm`]. Cancel-safe.
     pub async fn next(&mut self) -> Option<Line> {
+        self.peek().await?;
+        self.ready.next()
+    }
+
+    /// Waits for the next line, without taking it. Cancel-safe.
+    pub async fn peek(&mut self) -> Option<&Line> {
         while self.ready.as_slice().is_empty() {
             let chunk = self.chunks.as_mut()?.recv().await;
             let chunk = chunk.unwrap_or_else(|| vec![Line::Error(interrupted())]);
@@ -250,7 +256,7 @@ impl Response {
             }
             self.ready = chunk.into_iter();
         }
-        self.ready.next()
+        self.ready.as_slice().first()
     }
 
     /// Cancels the statement, and waits until it has undone its changes. Returns its last line if it has

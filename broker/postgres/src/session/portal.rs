@@ -106,7 +106,8 @@ impl Session {
         Ok(portal)
     }
 
-    /// Opens a cursor. One with `EMIT CHANGES` sees every record that is written after this has returned.
+    /// Opens a cursor. One with `EMIT CHANGES` sees every record that is written after this has returned. Any
+    /// other must see none of those, so this waits for its first row: until then, its query may start again.
     pub(super) async fn declare(
         &mut self,
         name: &str,
@@ -123,9 +124,13 @@ impl Session {
         let mut cursor = self.open(name, cursor)?;
         cursor.is_held = is_held;
         let mut response = self.start(query, cursor.take_arguments()?).await?;
-        let mut has_started = !emits_changes(query);
+        let mut has_started = false;
         while !has_started {
-            let line = wait(&mut self.connection, self.deadline, response.next()).await?;
+            let next = wait(&mut self.connection, self.deadline, response.peek()).await?;
+            if matches!(next, Some(Line::Row(_) | Line::End {})) {
+                break;
+            }
+            let line = response.next().await;
             has_started = matches!(line, Some(Line::Following {}));
             self.report(line)?;
         }

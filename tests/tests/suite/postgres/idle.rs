@@ -45,8 +45,11 @@ fn idle_cursors_block_no_query_until_their_limit() -> Tested {
     for number in 0..RUNNING_MAX {
         open(&mut client, &format!("running{number}"), 1_000, "ORDER BY id")?;
     }
-    let waiting = "SET LOCAL statement_timeout = 600; SELECT count(*) FROM t";
-    assert_eq!(code(client.batch_execute(waiting)), "57014");
+    // If `DECLARE` did not wait too, a later `TRUNCATE` could overtake its query.
+    for start in ["", "DECLARE late CURSOR WITH HOLD FOR"] {
+        let waiting = format!("SET LOCAL statement_timeout = 600; {start} SELECT count(*) FROM t");
+        assert_eq!(code(client.batch_execute(&waiting)), "57014", "{start}");
+    }
     let catalog = "SELECT relname FROM pg_class WHERE relname = 't'";
     assert_eq!(run(&mut client, catalog)?, ["t"]);
 
