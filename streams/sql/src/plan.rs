@@ -74,6 +74,7 @@ pub(crate) use from::quoted;
 use options::Options;
 pub(crate) use originals::has_open_type;
 use prepared::{Purpose, Signature};
+pub(crate) use row_functions::has_row_call;
 use select::Selected;
 use tree::{Column, Key, KeyForm, Keyed, Member, NamedFields, Node, Op, Slot, Store, Tree, Uses};
 use views::{Expansion, ParsedViews};

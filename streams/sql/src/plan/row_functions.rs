@@ -63,7 +63,7 @@ pub(super) fn returns_rows(kind: &ExprKind) -> bool {
 }
 
 /// Whether an expression calls a function that returns rows.
-pub(super) fn has_row_call(expr: &Expr) -> bool {
+pub(crate) fn has_row_call(expr: &Expr) -> bool {
     has(expr, returns_rows)
 }
 

@@ -21,6 +21,7 @@ use crate::compile::Plan;
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::children;
 use crate::pg_catalog::names::without_schema;
+use crate::plan::has_row_call;
 use crate::plan::inference::is_assignable;
 use crate::plan::prepared::Signature;
 use crate::plan::tree::Source;
@@ -101,7 +102,13 @@ impl<'s> Write<'s> {
         let span = rows.table.span;
         let assignments = update.map_or_default(|it| it.assignments.as_slice());
         let mut columns: Vec<TargetColumn> = Vec::new();
-        for (name, _) in assignments {
+        for (name, value) in assignments {
+            if has_row_call(value) {
+                let message = "a function that returns rows cannot be assigned";
+                let help = "call it in FROM, as in SET n = g FROM generate_series(1, 3) g";
+                let error = SqlError::new(value.span, message, help);
+                return Err(error.with_state(SqlState::FeatureNotSupported));
+            }
             let column = target.column(name)?;
             if columns.iter().any(|it| it.name == column.name) {
                 let message = format!("{} is assigned twice", column.name);
@@ -316,9 +323,13 @@ fn is_own(expr: &Expr) -> bool {
 /// The literals among the `count` columns of a plain `SELECT`. Those between two `*` have no known place.
 fn literals<'s>(insert: &'s InsertQuery, count: usize) -> Vec<Option<&'s Expr>> {
     let mut all = vec![None; count];
-    let [Select { items, distinct: None, .. }] = &insert.query.selects[..] else { return all };
+    let [select @ Select { items, distinct: None, .. }] = &insert.query.selects[..] else {
+        return all;
+    };
     let literal = |item: &'s SelectItem| match item {
-        SelectItem::Expr { expr, .. } => Some(expr.is_literal().then_some(expr)),
+        SelectItem::Expr { expr, .. } => {
+            Some((expr.is_literal() && !may_be_rolled_up(select, item)).then_some(expr))
+        }
         SelectItem::All { .. } | SelectItem::Fields(_) => None,
     };
     let first: Vec<_> = items.iter().map_while(literal).collect();
@@ -330,6 +341,22 @@ fn literals<'s>(insert: &'s InsertQuery, count: usize) -> Vec<Option<&'s Expr>> 
         *place = literal;
     }
     all
+}
+
+/// Whether a literal column may be a key of grouping sets, and so be NULL in some rows.
+fn may_be_rolled_up(select: &Select, item: &SelectItem) -> bool {
+    let SelectItem::Expr { alias, .. } = item else { return false };
+    let is_named = |key: &Expr| match &key.kind {
+        ExprKind::Number(number) => {
+            let index = number.parse::<usize>().ok().and_then(|it| it.checked_sub(1));
+            index.and_then(|it| select.items.get(it)) == Some(item)
+        }
+        ExprKind::Path(path) => {
+            alias.as_ref().is_some_and(|it| it.text.eq_ignore_ascii_case(&path[0].text))
+        }
+        _ => key.is_literal(),
+    };
+    !select.grouping_sets.is_empty() && select.group_by.iter().any(is_named)
 }
 
 /// Whether an expression needs no row and no query.

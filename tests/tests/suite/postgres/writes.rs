@@ -267,6 +267,7 @@ fn statement_cannot_read_the_writes_of_its_transaction(broker: &Broker) -> Teste
         ("UPDATE @ SET n = n + 1 WHERE id = 1", "25001"),
         ("UPDATE @ SET n = 0 WHERE id = 1 AND n = 99", "25001"),
         ("UPDATE @ SET n = (SELECT sum(n) FROM @) WHERE id = 2", "25001"),
+        ("UPDATE @ SET n = 1 + unnest(ARRAY[]::int[]) WHERE id = 2", "0A000"),
         ("DELETE FROM @ WHERE n = 99", "25001"),
         ("TRUNCATE @; UPDATE @ SET n = 0 WHERE id = 2", "25001"),
         ("INSERT INTO @ SELECT id + 5, n FROM @", "25001"),
@@ -363,6 +364,10 @@ fn seed_is_loaded_and_replaced_in_one_transaction(broker: &Broker) -> Tested {
         assert_eq!(run(&mut client, "SELECT count(*), sum(id) FROM seed")?, ["3000 4498500"]);
     }
     run(&mut client, "CREATE TABLE large (note text)")?;
+    // A literal is NULL in the rows whose grouping set lacks it.
+    let totals = "INSERT INTO large SELECT 'all' FROM seed WHERE id = 0 GROUP BY ROLLUP (1)";
+    run(&mut client, totals)?;
+    assert_eq!(run(&mut client, "SELECT count(*), count(note) FROM large")?, ["2 1"]);
     let large = "INSERT INTO large SELECT repeat('x', 900000 + id) FROM seed WHERE id < 20";
     assert_eq!(outcome(&mut client, large), "54000");
     Ok(())
