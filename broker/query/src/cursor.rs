@@ -193,6 +193,15 @@ impl Cursor {
         self.ranges.iter().map(|range| range.end).collect()
     }
 
+    /// Like [`Self::ends`], but after the records that open transactions hold back.
+    pub(super) fn high_watermarks(&self) -> Vec<Offset> {
+        let mut ends = self.ends();
+        for &(index, _, high_watermark) in &self.held {
+            ends[index.0 as usize] = high_watermark;
+        }
+        ends
+    }
+
     pub(super) fn partitions(&self) -> i32 {
         self.ranges.len() as i32
     }

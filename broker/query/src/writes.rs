@@ -130,8 +130,8 @@ impl Writes {
     /// Returns the number of the statement's rows.
     fn push(&mut self, staged: Staged) -> u64 {
         let rows = match (&staged.reads, &staged.had_rows) {
-            (Some(reads), _) => reads.rows,
-            (None, Some(had_rows)) => self.count_deleted(&staged, had_rows),
+            (_, Some(had_rows)) => self.count_deleted(&staged, had_rows),
+            (Some(reads), None) => reads.rows,
             (None, None) => staged.records.len() as u64,
         };
         let has_effect = staged.truncated.as_ref().map_or(!staged.records.is_empty(), |all| {

@@ -8,7 +8,7 @@
 //! The order of the log decides, so producers need not cooperate. The record of an open transaction is a
 //! conflict too, because it may commit. So is a range that cannot be read completely.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -49,6 +49,16 @@ pub struct ReadKeys {
     pub keys: BTreeMap<Vec<u8>, Option<Position>>,
     /// Further keys, which may be millions.
     pub hashes: KeyHashes,
+    /// The keys whose rows it has only counted, so that only a tombstone is a conflict.
+    pub counted: BTreeSet<Vec<u8>>,
+}
+
+impl ReadKeys {
+    /// It has no keys yet.
+    pub fn new(topic: TopicId, starts: Vec<Offset>) -> Self {
+        let (keys, counted) = (BTreeMap::new(), BTreeSet::new());
+        Self { topic, starts, keys, hashes: KeyHashes::default(), counted }
+    }
 }
 
 /// The sorted hashes of some keys. A collision can only cause a needless conflict.
@@ -86,6 +96,7 @@ pub(super) struct Search {
 struct Wanted {
     keys: BTreeMap<Vec<u8>, Option<Position>>,
     hashes: Vec<KeyHashes>,
+    counted: BTreeSet<Vec<u8>>,
     searched_bytes: AtomicUsize,
 }
 
@@ -96,7 +107,7 @@ impl Search {
     /// One search for each topic, from the starts of its first statement.
     pub(super) fn all(reads: Vec<ReadKeys>) -> Vec<Self> {
         let mut topics: BTreeMap<TopicId, (Vec<Offset>, Wanted)> = BTreeMap::new();
-        for ReadKeys { topic, starts, keys, hashes } in reads {
+        for ReadKeys { topic, starts, keys, hashes, counted } in reads {
             let (first, all) = topics.entry(topic).or_insert((starts.clone(), Wanted::default()));
             for (first, start) in first.iter_mut().zip(starts) {
                 *first = start.min(*first);
@@ -104,6 +115,7 @@ impl Search {
             for (key, seen) in keys {
                 all.keys.entry(key).or_insert(seen);
             }
+            all.counted.extend(counted);
             if !hashes.0.is_empty() {
                 all.hashes.push(hashes);
             }
@@ -247,7 +259,8 @@ impl Wanted {
                 Some(seen) => seen.is_none_or(|it| it.0 != partition || offset > it.1),
                 None => self.hashes.iter().any(|it| it.contains(key)),
             };
-            if is_conflict && !planted("a missed conflict") {
+            let is_counted_twice = record.value.is_none() && self.counted.contains(key);
+            if (is_conflict || is_counted_twice) && !planted("a missed conflict") {
                 return Err("has got a record with one of the keys");
             }
         }

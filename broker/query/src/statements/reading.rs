@@ -96,8 +96,7 @@ impl Runner<'_> {
             named.extend(keys.keys().cloned());
         }
         let starts = starts.filter(|_| !keys.is_empty());
-        let hashes = KeyHashes::default();
-        reads.keys = starts.map(|cursor| ReadKeys { topic, starts: cursor.ends(), keys, hashes });
+        reads.keys = starts.map(|cursor| ReadKeys { keys, ..ReadKeys::new(topic, cursor.ends()) });
         Ok((records, reads))
     }
 
@@ -114,7 +113,7 @@ impl Runner<'_> {
         let starts = cursor.ends();
         let (deleted, bytes) = keys_of_rows(self.session, name, &mut cursor, memory)?;
         let hashes = self.session.work_long(|| KeyHashes::of(&deleted))?;
-        let keys = Some(ReadKeys { topic, starts, keys: BTreeMap::new(), hashes });
+        let keys = Some(ReadKeys { hashes, ..ReadKeys::new(topic, starts) });
         Ok((deleted, bytes, Reads { keys, ..Reads::default() }))
     }
 

@@ -5,6 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use vltava_access::append::RECORD_OVERHEAD_BYTES;
+use vltava_access::commit::conflicts::ReadKeys;
 use vltava_access::visible::is_protected;
 use vltava_client::security::random;
 use vltava_findings::text::plural;
@@ -12,7 +13,7 @@ use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::TopicId;
+use vltava_protocol::ids::{Offset, TopicId};
 use vltava_sql::ast::{Statement, TableName};
 use vltava_sql::response::{Line, Request};
 use vltava_sql::run::Describer;
@@ -27,7 +28,7 @@ use crate::locate::locate;
 use crate::sample_cache::SampleKey;
 use crate::session::{Session, Stop};
 use crate::write_memory::WriteMemory;
-use crate::writes::{Retries, Staged, Writes};
+use crate::writes::{Reads, Retries, Staged, Writes};
 
 /// The newest records of a table whose keys are checked.
 const CHECKED_RECORDS: u64 = 100;
@@ -178,7 +179,7 @@ impl Runner<'_> {
         if write.makes_keys() {
             self.check_written_keys(&write, topic)?;
         }
-        let (mut records, reads) = if write.reads() {
+        let (mut records, mut reads) = if write.reads() {
             let (records, reads) =
                 self.read_for_write(&write, topic, arguments, staging, &memory)?;
             (records, Some(Box::new(reads)))
@@ -188,18 +189,25 @@ impl Runner<'_> {
         records.shrink_to_fit();
 
         let read = reads.as_ref().and_then(|it| it.keys.as_ref());
-        let read_bytes = read.map_or(0, |read| {
-            let keys = read.keys.keys().map(|key| key.len() + READ_KEY_BYTES);
-            size_of_val(read.starts.as_slice()) + keys.sum::<usize>()
-        });
+        let key_bytes = |key: &Vec<u8>| key.len() + READ_KEY_BYTES;
+        let starts_bytes = count as usize * size_of::<Offset>();
+        let read_bytes = if write.counts_existing_rows() {
+            let keys = records.iter().filter_map(|it| it.key.as_ref());
+            starts_bytes + keys.map(key_bytes).sum::<usize>()
+        } else {
+            read.map_or(0, |read| starts_bytes + read.keys.keys().map(key_bytes).sum::<usize>())
+        };
         let bytes =
             size_of::<Staged>() + read_bytes + records.iter().map(Record::memory).sum::<usize>();
         let memory = memory.keep(self.session, bytes)?;
         let may_be_elsewhere = count > 1 && !write.has_new_keys() || write.has_key_schema();
         let mut had_rows = None;
-        if write.is_table() && may_be_elsewhere || write.counts_existing_rows() {
-            let found = locate(self.session, &write, count, &mut records)?;
-            had_rows = write.counts_existing_rows().then_some(found);
+        if write.counts_existing_rows() {
+            let (found, keys) = self.locate_counted(&write, topic, count, &mut records)?;
+            had_rows = Some(found);
+            reads = keys.map(|keys| Box::new(Reads { keys: Some(keys), ..Reads::default() }));
+        } else if write.is_table() && may_be_elsewhere {
+            locate(self.session, &write, count, &mut records)?;
         }
         let written =
             |it: &Record| (it.bytes() + RECORD_OVERHEAD_BYTES) * it.partitions.len().max(1);
@@ -215,6 +223,24 @@ impl Runner<'_> {
             _memory: memory,
             reads,
         })
+    }
+
+    /// Like [`locate`], for a `DELETE` by key. Also returns the keys that have rows, if there are any. Nobody
+    /// else may delete those before the commit, or two statements would count the same row.
+    fn locate_counted(
+        &mut self,
+        write: &Write<'_>,
+        topic: TopicId,
+        partition_count: i32,
+        records: &mut [Record],
+    ) -> Result<(Vec<bool>, Option<ReadKeys>), Stop> {
+        self.session.begin_reading(write.topic(), Span::default())?;
+        let starts = Cursor::open(self.session, write.topic(), None)?.high_watermarks();
+        let had_rows = locate(self.session, write, partition_count, records)?;
+        let with_rows = records.iter().zip(&had_rows).filter(|(_, had_row)| **had_row);
+        let counted: BTreeSet<_> = with_rows.filter_map(|(it, _)| it.key.clone()).collect();
+        let keys = ReadKeys { counted, ..ReadKeys::new(topic, starts) };
+        Ok((had_rows, (!keys.counted.is_empty()).then_some(keys)))
     }
 
     /// Stages one table of a `TRUNCATE`. Only the memory of its user bounds the keys.

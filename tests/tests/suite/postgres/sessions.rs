@@ -247,10 +247,10 @@ fn tombstone_follows_its_row_when_partitions_are_added(broker: &Broker) -> Teste
     requests::await_leaders(&mut kafka, "grown", 3)?;
     assert_eq!(code(client.batch_execute("COMMIT")), "40001");
     run(&mut client, "DELETE FROM grown WHERE id IN (1, 2, 3, 4)")?;
-    // This record follows four rows and only four tombstones.
+    // This record follows four rows, only four tombstones, and their marker.
     run(&mut client, "INSERT INTO grown VALUES (1, 'last')")?;
     let select = "SELECT _partition, _offset FROM CHANGES(grown) WHERE note = 'last'";
-    assert_eq!(run(&mut client, select)?, ["0 8"]);
+    assert_eq!(run(&mut client, select)?, ["0 9"]);
     Ok(())
 }
 
@@ -303,7 +303,7 @@ fn tombstone_follows_a_row_that_is_held_back(broker: &Broker) -> Tested {
     )?;
     run(&mut client, &format!("DROP INDEX ON {table}"))?;
     run(&mut client, &format!("DELETE FROM {table} WHERE id IN (1, 2, 3, 4, 5, 6, 7, 8)"))?;
-    assert_eq!((append(0)?, append(1)?), (before.0 + 1, before.1 + 17));
+    assert_eq!((append(0)?, append(1)?), (before.0 + 1, before.1 + 18));
     Ok(producer.commit_transaction(TIMEOUT)?)
 }
 
