@@ -402,9 +402,8 @@ impl<'a> Execution<'a> {
                 Origin::Literal(expr) if expr.is_default() => continue,
                 Origin::Literal(expr) => self.value(column, expr)?,
                 Origin::Selected(slot, ty) => {
-                    let value = self
-                        .converted(column, slots[slot], ty)
-                        .and_then(|it| column.fit_length(it));
+                    let value =
+                        self.converted(column, slots[slot], ty).and_then(|it| column.fit(it));
                     value.map_err(|it| it.within(&column.name)).map_err(failed_at(*span))?
                 }
             };

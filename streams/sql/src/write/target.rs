@@ -3,6 +3,7 @@
 use vltava_schemas::{Branches, MessageId, SchemaType, Type};
 use vltava_streams::Encoder;
 
+use super::restriction::Restriction;
 use crate::ast::{Expr, Name, TableName};
 use crate::catalog::Catalog;
 use crate::column::ColumnType;
@@ -25,21 +26,14 @@ pub(super) struct TargetColumn {
     pub(super) ty: ColumnType,
     /// `None` if values are written as they are.
     pub(super) cast: Option<Cast>,
-    /// The most characters of a `varchar`, in a dialect with typed values.
-    length_max: Option<usize>,
+    /// Only a dialect with typed values has one.
+    restriction: Option<Restriction>,
 }
 
 impl TargetColumn {
-    /// Rejects a text that is too long. As in PostgreSQL, further spaces are removed instead.
-    pub(super) fn fit_length<'a>(&self, value: Value<'a>) -> Result<Value<'a>, Failure> {
-        let (Some(most), Value::Text(text)) = (self.length_max, value) else { return Ok(value) };
-        match text.char_indices().nth(most) {
-            None => Ok(value),
-            Some((end, _)) if text[end..].bytes().all(|it| it == b' ') => {
-                Ok(Value::Text(&text[..end]))
-            }
-            Some(_) => Err(Failure::new(format_args!("the text is too long for varchar({most})"))),
-        }
+    /// Checks or rounds a value that has the type of the column, as its declaration says.
+    pub(super) fn fit<'a>(&self, value: Value<'a>) -> Result<Value<'a>, Failure> {
+        self.restriction.map_or(Ok(value), |it| it.apply(value))
     }
 }
 
@@ -106,7 +100,7 @@ impl Target {
                         key_encoder.is_none() && table.primary_key.contains(&field.name),
                     )
                     .map(Cast::from),
-                    length_max: None,
+                    restriction: None,
                 }
             }));
         }
@@ -131,7 +125,7 @@ impl Target {
                 name: KEY.to_owned(),
                 ty: ColumnType::Text,
                 cast: None,
-                length_max: None,
+                restriction: None,
             };
             defaults.push((column, Expr::call(RANDOM_UUID, *span, Vec::new())));
         }
@@ -161,10 +155,8 @@ impl Target {
             if let Some(cast) = &mut cast {
                 cast.is_typed = rules.has_typed_values;
             }
-            let is_limited = rules.has_typed_values
-                && matches!(declared.name.text.as_str(), "varchar" | "character varying");
-            let length_max = declared.args.first().filter(|_| is_limited).map(|it| *it as usize);
-            columns.push(TargetColumn { name: name.clone(), ty, cast, length_max });
+            let restriction = Restriction::of(declared).filter(|_| rules.has_typed_values);
+            columns.push(TargetColumn { name: name.clone(), ty, cast, restriction });
         }
         let default = |it: &TargetColumn| Some((it.clone(), table.defaults.get(&it.name)?.clone()));
         Ok(Self {
@@ -186,7 +178,8 @@ impl Target {
         let other = name.respelled(self.columns.iter().map(|it| it.name.as_str()));
         let Name { text, span } =
             other.as_ref().filter(|_| self.rules.ignores_case).unwrap_or(name);
-        let column = |ty| Ok(TargetColumn { name: text.clone(), ty, cast: None, length_max: None });
+        let column =
+            |ty| Ok(TargetColumn { name: text.clone(), ty, cast: None, restriction: None });
         let (message, state) = match text.as_str() {
             KEY if self.key == [KEY] => return column(ColumnType::Text),
             TIME => return column(ColumnType::TimestampTz),
