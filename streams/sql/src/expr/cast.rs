@@ -50,6 +50,11 @@ impl Type {
         let span = written.name.span;
         let Some((found, names)) = TYPES.iter().find(|(_, names)| names.contains(&name)) else {
             let names = TYPES.iter().flat_map(|(_, names)| names.iter().copied());
+            if matches!(name, "char" | "character" | "time" | "timetz") {
+                let help = "write text, which is the type of a column that is declared in this way";
+                return Err(SqlError::new(span, format_args!("there is no cast to {name}"), help)
+                    .with_state(SqlState::FeatureNotSupported));
+            }
             let help = closest(name, names).map_or_else(
                 || {
                     "write text, decimal, integer, boolean, timestamptz, date, interval or jsonb"

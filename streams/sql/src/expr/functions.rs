@@ -112,6 +112,11 @@ pub(super) fn find(
         return Err(SqlError::new(*span, message, format!("write {}", signatures.join(" or ")))
             .with_state(SqlState::UndefinedFunction));
     }
+    if name == "gen_random_uuid" {
+        let help = "use it as a whole value in INSERT or UPDATE, or as the DEFAULT of a column";
+        return Err(SqlError::new(*span, "gen_random_uuid cannot be used here", help)
+            .with_state(SqlState::FeatureNotSupported));
+    }
     let synonym = SYNONYMS.iter().find(|(names, _)| names.split(' ').any(|it| it == name));
     let help = match (synonym, closest(name, rows().map(|(it, _)| it).chain(other_names))) {
         (Some((_, ours)), _) => format!("write {ours}"),

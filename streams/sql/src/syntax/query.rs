@@ -29,7 +29,12 @@ const SET_WORDS: [&[SetWord]; 2] = [
 impl Cursor<'_> {
     /// Whether a query comes next.
     pub(super) fn sees_query(&self) -> bool {
-        is_one_of(self.peek(0), "select with (") || self.sees("VALUES (")
+        is_one_of(self.peek(0), "select with (") || self.sees("VALUES (") || self.sees_table()
+    }
+
+    /// Whether `TABLE name` comes next, which means `SELECT * FROM name`.
+    fn sees_table(&self) -> bool {
+        self.sees("TABLE") && matches!(self.peek(1), Token::Word(_))
     }
 
     pub(super) fn query(&mut self) -> Parsed<Query> {
@@ -171,6 +176,12 @@ impl Cursor<'_> {
         let span = self.span();
         if self.eat("VALUES") {
             return self.values_term(span);
+        }
+        if self.sees_table() && self.eat("TABLE") {
+            self.dialect.note_third(span);
+            self.count_part()?;
+            let table = self.table_name()?;
+            return Ok(select_from(table.span, RelationKind::Named(table)));
         }
         if !self.sees("(") {
             return self.select();
