@@ -82,7 +82,10 @@ impl Names<'_, '_> {
                 continue;
             }
             match &expr.kind {
-                ExprKind::Call(call) if is_computed_earlier(call) => {}
+                // A call in a branch would give its rows although that branch is not taken.
+                ExprKind::Case { .. } => {}
+                ExprKind::Call(call)
+                    if is_computed_earlier(call) || call.name.text == "coalesce" => {}
                 ExprKind::Call(call) if returns_rows(&expr.kind) => {
                     calls.push((expr, self.columns_of_call(call)?));
                 }

@@ -236,7 +236,10 @@ fn entries<'a>(
     let mut all: Vec<_> = object.entries(arena)?.collect::<Result<_, _>>()?;
     arena.charge(size_of_val(all.as_slice()))?;
     if is_sorted {
+        // The last of two fields with one name remains.
+        all.reverse();
         all.sort_by_key(|(name, _)| (name.len(), *name));
+        all.dedup_by_key(|(name, _)| *name);
     }
     array_of(&mut all.into_iter().map(|(name, value)| Ok(part(name, value))), arena)
 }
