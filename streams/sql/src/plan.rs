@@ -258,6 +258,8 @@ struct Binder<'a> {
     tested: Vec<Span>,
     /// The places of each query after `ARRAY`. Its order is that of the elements.
     collected: Vec<Span>,
+    /// The sort keys of the query that was bound last, and [`Uses::ignores_order`] without that query.
+    last_order: Option<(Vec<tree::SortKey>, bool)>,
     hidden_columns: usize,
     /// The number of nodes that subqueries have repeated.
     copies: usize,
@@ -357,6 +359,7 @@ impl<'a> Binder<'a> {
             used_keys: Vec::new(),
             tested: Vec::new(),
             collected: Vec::new(),
+            last_order: None,
             hidden_columns: 0,
             copies: 0,
             work: 0,

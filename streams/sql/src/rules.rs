@@ -47,7 +47,8 @@ pub(crate) struct Rules {
     pub(crate) declares_results: bool,
     /// A list with `DISTINCT` is sorted, and has only one of two equal intervals.
     pub(crate) sorts_distinct_lists: bool,
-    /// The lists that a `SELECT` collects from a table without an order all have the same order.
+    /// The lists that a `SELECT` collects from a table without an order all have the order of its input,
+    /// or else at least the same one.
     pub(crate) aligns_lists: bool,
     /// Plain views are expanded, and a statement may have more relations.
     pub(crate) has_views: bool,

@@ -1,9 +1,9 @@
 //! `ARRAY(SELECT …)`, which is an `array_agg` in the order of its query.
 
-use super::scope::Names;
+use super::scope::{Names, slot_column, slot_name, slot_order};
 use super::tree::{Op, Slot, SortKey};
 use super::{Binder, Relation, Rows};
-use crate::ast::{Expr, ExprKind, Name, OrderBy};
+use crate::ast::{Expr, ExprKind};
 use crate::error::{Span, SqlError};
 use crate::expr::{Program, SORT_KEYS_MAX};
 use crate::value::Value;
@@ -23,23 +23,12 @@ impl Binder<'_> {
         ties.retain(|key| self.check_order(key.slot, span).is_ok());
         ties.truncate(SORT_KEYS_MAX.saturating_sub(order.len()));
         order.extend(ties);
-        let name = |slot: Slot| format!("#{slot}");
-        // Without a line, the column cannot be mistaken for an expression of the statement.
-        let column = |slot: Slot| Expr {
-            kind: ExprKind::Path(vec![Name { text: name(slot), span }]),
-            span: Span { line: 0, ..span },
-        };
-        let mut list = Expr::call("array_agg", span, vec![column(element)]);
+        let mut list = Expr::call("array_agg", span, vec![slot_column(element, span)]);
         if let ExprKind::Call(call) = &mut list.kind {
-            let keys = order.iter().map(|&SortKey { slot, is_descending, nulls_first }| OrderBy {
-                expr: column(slot),
-                is_descending,
-                nulls_first,
-            });
-            call.order_by.extend(keys);
+            call.order_by = slot_order(&order, span);
         }
         let slots = order.iter().map(|key| key.slot).chain([element]);
-        let items = slots.map(|slot| (Some(name(slot)), slot)).collect();
+        let items = slots.map(|slot| (Some(slot_name(slot)), slot)).collect();
         let time = rows.time;
         let relations =
             [Relation { alias: None, items, record: None, key: time, time, is_element: false }];

@@ -1,7 +1,7 @@
 //! `GROUP BY`, and aggregates.
 
-mod aligned;
 mod dependent;
+mod lists;
 mod sets;
 
 use vltava_schemas::Type;
@@ -11,9 +11,10 @@ use super::tree::weighted::{TableGroup, Weighted};
 use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Slots, Source, Window};
 use super::unnesting::Unnesting;
 use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
-use crate::ast::{Call, Expr, ExprKind, Name};
+use crate::ast::{Call, Expr, ExprKind, Name, OrderBy};
 use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Aggregate, Binding, Program, children};
+pub(super) use lists::has_unordered_list;
 use sets::Sets;
 
 /// The groups of a `SELECT`, while its expressions are compiled.
@@ -30,8 +31,8 @@ pub(super) struct Group {
     pub(super) unnesting: Option<Unnesting>,
     sets: Option<Sets>,
     is_over_table: bool,
-    /// The sort key of the lists without an order, if they [must have the same one](aligned).
-    list_order: Option<Expr>,
+    /// The sort keys of [the lists without `ORDER BY`](lists).
+    list_order: Vec<OrderBy>,
     /// The slots of `_key` and `_time` of a group.
     pub(super) key: Slot,
     pub(super) time: Slot,
@@ -110,7 +111,7 @@ impl Names<'_, '_> {
             unnesting,
             sets,
             is_over_table,
-            list_order: None,
+            list_order: Vec::new(),
             key,
             time,
         });
@@ -128,7 +129,7 @@ impl Names<'_, '_> {
         // Without the group, names are those of the rows before it.
         let Some(mut group) = self.group.take() else { return Ok(None) };
         let identity = self.identify(expr);
-        let sorted = group.list_order.as_ref().and_then(|key| aligned::sorted_by(expr, key));
+        let sorted = lists::sorted_by(expr, &group.list_order);
         let expr = sorted.as_ref().unwrap_or(expr);
         let slot = match aggregate_of(expr) {
             Some((function, call)) => self.aggregate(&mut group, identity, expr, (function, call)),

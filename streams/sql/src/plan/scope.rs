@@ -7,10 +7,10 @@ use vltava_schemas::SchemaType;
 use super::group::Group;
 use super::options::dotted;
 use super::originals::TYPE_OF;
-use super::tree::{Member, Op, Slot, Window};
+use super::tree::{Member, Op, Slot, SortKey, Window};
 use super::unnesting::RowResult;
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
-use crate::ast::{Expr, ExprKind, Name};
+use crate::ast::{Expr, ExprKind, Name, OrderBy};
 use crate::column::{ColumnType, Modifier, Shape};
 use crate::declaration::Declaration;
 use crate::error::{Span, SqlError, SqlState};
@@ -47,6 +47,8 @@ pub(super) struct Names<'s, 'a> {
     pub(super) row_results: Vec<RowResult>,
     /// The place of the last such function. An array with this place lists its rows, which may be arrays.
     pub(super) row_call: Option<Span>,
+    /// The columns that only [`slot_column`] can name.
+    pub(super) unnamed: Vec<Slot>,
     /// In `QUALIFY`: the columns of the `SELECT`.
     pub(super) aliases: BTreeMap<String, (Program, Shape)>,
     /// In a pattern: its variables, with which a path can start.
@@ -68,6 +70,7 @@ impl<'s, 'a> Names<'s, 'a> {
             windows,
             row_results: Vec::new(),
             row_call: None,
+            unnamed: Vec::new(),
             aliases,
             variables,
             declaration: None,
@@ -168,6 +171,11 @@ impl<'s, 'a> Names<'s, 'a> {
 
     /// The column with which a path starts, and how many of its names that takes.
     pub(super) fn resolve(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
+        if let [Name { text, span: Span { line: 0, .. } }] = path
+            && let Some(slot) = self.unnamed.iter().find(|it| slot_name(**it) == *text)
+        {
+            return Ok((*slot, 1));
+        }
         let skipped = self.schema_names(path);
         let respelled = self.respelled(&path[skipped..]);
         let path = respelled.as_deref().unwrap_or(&path[skipped..]);
@@ -376,6 +384,27 @@ impl Scope for Names<'_, '_> {
         }
         Ok((Binding::Slot(slot), taken))
     }
+}
+
+/// The name of a column in an expression that the binder builds.
+pub(super) fn slot_name(slot: Slot) -> String {
+    format!("#{slot}")
+}
+
+/// The column with that name. Without a line, it cannot be mistaken for an expression of the statement.
+pub(super) fn slot_column(slot: Slot, span: Span) -> Expr {
+    let span = Span { line: 0, ..span };
+    Expr { kind: ExprKind::Path(vec![Name { text: slot_name(slot), span }]), span }
+}
+
+/// The `ORDER BY` of such columns.
+pub(super) fn slot_order(keys: &[SortKey], span: Span) -> Vec<OrderBy> {
+    let written = keys.iter().map(|&SortKey { slot, is_descending, nulls_first }| OrderBy {
+        expr: slot_column(slot, span),
+        is_descending,
+        nulls_first,
+    });
+    written.collect()
 }
 
 pub(super) fn words(path: &[Name]) -> Vec<String> {

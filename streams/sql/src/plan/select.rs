@@ -97,6 +97,7 @@ impl<'a> Binder<'a> {
         self.with.truncate(depth);
         self.ascend(&selected.rows.node, query.selects[0].span)?;
         selected.relation.rename(&query.columns)?;
+        self.last_order = Some((selected.order.clone(), self.uses.ignores_order));
         self.apply_order(selected, query, is_answer)
     }
 
@@ -154,7 +155,9 @@ impl<'a> Binder<'a> {
     ) -> Result<Selected, SqlError> {
         let outer = std::mem::take(&mut self.subqueries);
         let limited = self.note_limits(select);
+        self.last_order = None;
         let from = self.from(select)?;
+        let sorted = self.order_of_input(select);
         self.limited = limited;
         self.subqueries.allow(expressions(select).map(|(expr, _)| expr).chain(&select.group_by));
         self.subqueries
@@ -171,7 +174,7 @@ impl<'a> Binder<'a> {
         if from.window.is_some() {
             from.check_stream(select.filter.as_ref().map_or(select.span, |it| it.span))?;
         }
-        let selected = self.select_from(from, select, order_by);
+        let selected = self.select_from(from, sorted, select, order_by);
         self.subqueries = outer;
         selected
     }
@@ -180,11 +183,12 @@ impl<'a> Binder<'a> {
     fn select_from(
         &mut self,
         from: Joined,
+        sorted: Vec<SortKey>,
         select: &Select,
         order_by: &[OrderBy],
     ) -> Result<Selected, SqlError> {
         let mut names = from.names(self);
-        names.group_rows(select, order_by, &from.rows)?;
+        names.group_rows(select, order_by, &from.rows, sorted)?;
         let is_grouped = names.group.is_some();
         let having = select.having.iter().flat_map(conjuncts).map(|it| names.condition(it));
         let having = having.collect::<Result<Vec<_>, _>>().map_err(|it| in_having(select, it))?;

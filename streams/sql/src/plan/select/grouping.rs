@@ -1,13 +1,13 @@
 //! Whether and by what a `SELECT` groups its rows.
 
 use super::{expressions, search_work, selected_as};
-use crate::ast::{OrderBy, Select};
+use crate::ast::{OrderBy, RelationKind, Select};
 use crate::error::SqlError;
 use crate::expr::Program;
 use crate::plan::from::Joined;
-use crate::plan::group::{Group, has_aggregate};
+use crate::plan::group::{Group, has_aggregate, has_unordered_list};
 use crate::plan::scope::Names;
-use crate::plan::tree::{Op, Slots, Window};
+use crate::plan::tree::{Op, Slots, SortKey, Window};
 use crate::plan::workers::Before;
 use crate::plan::{Binder, Rows};
 
@@ -18,6 +18,7 @@ impl Names<'_, '_> {
         select: &Select,
         order_by: &[OrderBy],
         rows: &Rows,
+        sorted: Vec<SortKey>,
     ) -> Result<(), SqlError> {
         let is_grouped = !select.group_by.is_empty()
             || !select.grouping_sets.is_empty()
@@ -38,11 +39,27 @@ impl Names<'_, '_> {
             });
         }
         self.group_by(&by, &select.grouping_sets, rows, select.span)?;
-        self.align_lists(&expressions(select).map(|(expr, _)| expr).collect::<Vec<_>>())
+        let expressions: Vec<_> = expressions(select).map(|(expr, _)| expr).collect();
+        self.order_lists(&expressions, rows, sorted)
     }
 }
 
 impl Binder<'_> {
+    /// The sort keys of the only input of a `SELECT`, which has just been bound, if its lists need them.
+    pub(super) fn order_of_input(&mut self, select: &Select) -> Vec<SortKey> {
+        let Some((keys, ignored_order)) = self.last_order.take() else { return Vec::new() };
+        let kind = select.from.as_ref().map(|it| &it.kind);
+        if !self.rules.aligns_lists
+            || !matches!(kind, Some(RelationKind::Query(_) | RelationKind::Named(_)))
+            || !select.joins.is_empty()
+            || !expressions(select).any(|(expr, _)| has_unordered_list(expr))
+        {
+            return Vec::new();
+        }
+        self.uses.ignores_order = ignored_order;
+        keys
+    }
+
     /// Gives each column its own slot. After `SELECT a, a AS b`, a grouping set can have only one of the two.
     pub(super) fn separate_columns(&mut self, from: &mut Joined) {
         for relation in from.relations.iter_mut().filter(|it| !it.is_merged()) {
