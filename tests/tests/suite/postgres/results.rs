@@ -108,7 +108,8 @@ fn readers_never_round_a_changed_type(broker: &Broker, client: &mut Client, sql:
 
 fn first_declaration_stops_no_view(broker: &Broker, client: &mut Client, sql: &Sql) -> Tested {
     let mut kafka = RawClient::connect(broker.bootstrap())?;
-    let table = requests::create_topic(&mut kafka, "older", 1, &[("cleanup.policy", "compact")])?;
+    let settings = [("cleanup.policy", "compact"), ("vltava.rows", "table")];
+    let table = requests::create_topic(&mut kafka, "older", 1, &settings)?;
     let body = format!("AS INSERT INTO \"{table}\" SELECT id, sent FROM s");
     sql.run(&format!("CREATE PIPELINE older {body}"))?;
     run(client, &format!("CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM \"{table}\""))?;
