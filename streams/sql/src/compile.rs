@@ -342,7 +342,8 @@ impl Plan {
         let order =
             "ORDER BY without LIMIT has no effect here, because the rows of a table have no order";
         let order = self.tree.uses.ignores_order.then(|| order.to_owned());
-        order.into_iter().chain(self.tree.uses.warnings.clone()).collect()
+        let others = self.tree.uses.warnings.iter().chain(&self.listing.warnings).cloned();
+        order.into_iter().chain(others).collect()
     }
 
     pub(crate) fn named_fields(&self) -> &NamedFields {

@@ -113,6 +113,8 @@ pub(crate) struct Listing {
     pub(crate) chosen: BTreeMap<&'static str, Vec<usize>>,
     /// It covers the columns of those tables.
     pub(crate) memory: Vec<Reserved>,
+    /// They name the tables that are listed without their columns.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl Relation {

@@ -103,6 +103,21 @@ impl Snapshot {
         self.by_name.get(name).map(|at| &self.tables[*at])
     }
 
+    /// Whether the user may read a table. For a plain view, that includes all its visible inputs.
+    pub(crate) fn may_query(&self, table: &Table) -> bool {
+        let (mut left, mut seen) = (vec![table], BTreeSet::new());
+        while let Some(table) = left.pop() {
+            if !table.is_readable {
+                return false;
+            }
+            if table.kind == ObjectKind::View && seen.insert(table.oid) {
+                let inputs = table.definition.iter().flat_map(|it| &it.inputs);
+                left.extend(inputs.filter_map(|name| self.named(name)));
+            }
+        }
+        true
+    }
+
     /// The user of the session. Only a connection to the PostgreSQL port has one.
     pub(super) fn user(&self) -> Option<&str> {
         self.settings.get("session_authorization").map(String::as_str)

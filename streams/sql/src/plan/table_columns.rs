@@ -27,6 +27,8 @@ use crate::value::{Arena, Value, with_arena};
 /// The most columns that a query lists. A column counts once more for each such part of its name.
 const COLUMNS_MAX: usize = 100_000;
 const NAME_BYTES: usize = 64;
+/// The most warnings about tables whose columns cannot be found.
+const WARNINGS_MAX: usize = 10;
 const HELP: &str = "choose tables by table_name, or by relname in a join with pg_class";
 
 /// A scan of a relation whose rows each describe one table.
@@ -66,15 +68,23 @@ pub(crate) fn find(
         });
         let described = chosen.iter().map(|at| &snapshot.tables[*at]);
         let mut bytes = 0;
-        for table in described.filter(|it| scan.needs != Needs::Nothing && it.is_readable) {
+        for table in described.filter(|it| scan.needs != Needs::Nothing && snapshot.may_query(it)) {
             if table.columns.get().is_some() {
                 continue;
             }
-            let columns = columns_of(table, tree, now, catalog).map_err(|error| {
-                let message =
-                    format!("cannot list the columns of {}: {}", table.name, error.message);
-                SqlError::new(span, message, HELP).with_state(error.state)
-            })?;
+            // One broken view or declaration must not keep a tool from listing all other tables.
+            let mut columns = columns_of(table, tree, now, catalog).unwrap_or_else(|error| {
+                if listing.warnings.len() < WARNINGS_MAX {
+                    let message =
+                        format!("cannot list the columns of {}: {}", table.name, error.message);
+                    listing.warnings.push(message);
+                }
+                Vec::new()
+            });
+            // A name may come from a record, and PostgreSQL's texts have no zero byte.
+            for column in columns.iter_mut().filter(|it| it.name.contains('\0')) {
+                column.name = column.name.replace('\0', "\u{fffd}");
+            }
             let count: usize = columns.iter().map(|it| 1 + it.field.len() / NAME_BYTES).sum();
             columns_left = columns_left.checked_sub(count).ok_or_else(|| {
                 SqlError::new(span, format!("a query can list at most {COLUMNS_MAX} columns"), HELP)

@@ -1,10 +1,11 @@
 //! PostgreSQL's catalog and SQLSTATEs. `pg_catalog.txt` has the statements, and describes its format.
 
+use vltava_protocol::ids::TopicId;
 use vltava_schemas::SchemaType;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::Mode;
 use vltava_sql::write::Write;
-use vltava_sql::{Argument, ColumnType, Plan, Signature, SqlError, parse};
+use vltava_sql::{Argument, ColumnType, Plan, Signature, SqlError, View, parse};
 use vltava_streams::testing::TestRecord;
 
 use crate::support::{Cluster, LIMITS, START, values};
@@ -68,6 +69,29 @@ fn catalog_lists_the_columns_of_many_topics() {
     ] {
         assert_eq!(outcome(&cluster, text).unwrap(), expected, "{text}");
     }
+}
+
+#[test]
+fn broken_view_and_odd_field_do_not_hide_other_columns() {
+    let mut cluster = Cluster { has_third_dialect: true, ..Cluster::default() };
+    cluster.declare("CREATE TABLE t (id integer PRIMARY KEY)");
+    let schema = r#"{"type":"object","additionalProperties":false,
+        "properties":{"a\u0000b":{"type":"integer"}}}"#;
+    cluster.create("odd");
+    cluster.register("odd-value", SchemaType::Json, schema);
+    let view = View {
+        id: TopicId::ZERO,
+        text: "SELECT gone FROM t".to_owned(),
+        aliases: Vec::new(),
+        columns: vec![("gone".to_owned(), "integer".to_owned())],
+        inputs: [("t".to_owned(), "t".to_owned())].into(),
+    };
+    cluster.views.insert("broken".to_owned(), view);
+    let text = "SELECT column_name FROM information_schema.columns ORDER BY 1";
+    assert_eq!(outcome(&cluster, text).unwrap(), "[[\"a\u{fffd}b\"],[\"id\"]]");
+    let plan = cluster.plan(&parse(text).unwrap()[0]).unwrap().unwrap();
+    let warnings = cluster.run(&plan, Mode::Answer, LIMITS).unwrap().warnings;
+    assert!(warnings.iter().any(|it| it.contains("the columns of broken")), "{warnings:?}");
 }
 
 /// A long name counts as many columns, so a statement fails if it describes the other tables too.

@@ -124,12 +124,18 @@ fn hidden_topics_stay_hidden() -> Tested {
         "CREATE TABLE secret (id integer PRIMARY KEY); CREATE TABLE listed (secret_id integer PRIMARY KEY);
          CREATE TABLE unread (note text DEFAULT 'secret');
          CREATE VIEW plain AS SELECT id FROM secret; CREATE VIEW secret_view AS SELECT * FROM listed;
+         CREATE TABLE stream WITH (topic = 'stream'); CREATE VIEW indirect AS SELECT * FROM stream;
          CREATE MATERIALIZED VIEW shared AS SELECT id FROM secret",
     )?;
     let mut rules = Rules::of(&broker, &user)?;
-    for (name, operation) in
-        [("listed", DESCRIBE), ("unread", DESCRIBE), ("plain", READ), ("shared", READ)]
-    {
+    for (name, operation) in [
+        ("listed", DESCRIBE),
+        ("unread", DESCRIBE),
+        ("stream", DESCRIBE),
+        ("indirect", READ),
+        ("plain", READ),
+        ("shared", READ),
+    ] {
         rules.allow_on(TOPIC, name, operation)?;
     }
     let oids = run(&mut writer, "SELECT oid FROM pg_class WHERE relname LIKE 'secret%'")?;
@@ -157,7 +163,14 @@ fn hidden_topics_stay_hidden() -> Tested {
         to_regclass('secret') FROM pg_class ORDER BY 1";
     assert_eq!(
         run(&mut reader, text)?,
-        ["listed f f NULL", "plain t f NULL", "shared t f NULL", "unread f t NULL"]
+        [
+            "indirect t f NULL",
+            "listed f f NULL",
+            "plain t f NULL",
+            "shared t f NULL",
+            "stream f f NULL",
+            "unread f t NULL"
+        ]
     );
     assert_eq!(code(reader.batch_execute("SELECT 'secret'::regclass")), "42P01");
     assert_eq!(run(&mut reader, "SELECT current_user, 1")?, [format!("{user} 1")]);
