@@ -154,6 +154,30 @@ fn omitted_columns_get_their_defaults_and_rows_get_random_keys() {
     assert_eq!(keyed[0].key, Some(b"k".into()));
 }
 
+/// The outcomes are PostgreSQL's, except that it also accepts a time without its seconds.
+#[test]
+fn values_must_fit_the_declared_types() {
+    for (ty, value, expected) in [
+        ("char(3)", "abc  ", Ok("abc")),
+        ("char(3)", "abcd", Err("22001")),
+        ("char", "ab", Err("22001")),
+        ("time", "09:30:00.5", Ok("09:30:00.5")),
+        ("time", "25:00:00", Err("22007")),
+        ("time", "9:30", Err("22007")),
+        ("timetz", "banana", Err("22007")),
+        ("timestamp(0)", "2024-12-31 23:59:59.5", Ok("2025-01-01T00:00:00")),
+        ("timestamp(0)", "1999-12-31 23:59:59.5", Ok("1999-12-31T23:59:59")),
+        ("timestamptz(2)", "2024-01-01 10:00:00.124Z", Ok("2024-01-01T10:00:00.12+00:00")),
+    ] {
+        let mut cluster = Cluster::default();
+        cluster.declare(&format!("CREATE TABLE t (a {ty})"));
+        let written = records(&cluster, &format!("INSERT INTO t VALUES ('{value}')"), &[]);
+        let row = written.map(|mut it| String::from_utf8(it.remove(0).value.unwrap()).unwrap());
+        let expected = expected.map(|it| format!(r#"{{"a":"{it}"}}"#));
+        assert_eq!(row.map_err(|it| it.state.code()), expected, "{value} as {ty}");
+    }
+}
+
 #[test]
 fn invalid_defaults_have_sqlstates() {
     for (column, code) in [
