@@ -2,7 +2,8 @@
 //!
 //! It does not ask for supported versions: both Apache Kafka 4.4 and our broker support the ones it uses.
 
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -56,6 +57,15 @@ pub(crate) fn connect(address: SocketAddr) -> Result<RawClient, BenchError> {
     set.map(|()| client).map_err(io_error("cannot set a timeout"))
 }
 
+/// The address of `host:port`. IPv4 is preferred, because brokers usually listen only there.
+pub(crate) fn resolve(name: &str) -> Result<SocketAddr, BenchError> {
+    let addresses = name.to_socket_addrs();
+    let address = addresses.and_then(|all| {
+        all.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| ErrorKind::NotFound.into())
+    });
+    address.map_err(io_error(format!("cannot resolve {name}")))
+}
+
 impl Client {
     pub(crate) fn connect(address: SocketAddr) -> Result<Self, BenchError> {
         connect(address).map(Self)
@@ -86,6 +96,11 @@ impl Client {
         replicas: i16,
     ) -> Result<Vec<i32>, BenchError> {
         self.create_topic_with(name, partitions, replicas, &[LASTING])?;
+        self.await_preferred_leaders(name)
+    }
+
+    /// Waits until the preferred replicas lead all partitions of a topic, and returns them in order.
+    pub(crate) fn await_preferred_leaders(&mut self, name: &str) -> Result<Vec<i32>, BenchError> {
         let request = requests::metadata_request(&[name]);
         until_served(|| {
             let mut response = self.0.call(METADATA_VERSION, &request)?;
@@ -100,6 +115,17 @@ impl Client {
             }
             Ok(topic.partitions.iter().map(|it| it.leader_id.0).collect())
         })
+    }
+
+    /// The address of a partition's leader.
+    pub(crate) fn leader(&mut self, topic: &str, partition: i32) -> Result<SocketAddr, BenchError> {
+        let response = self.0.call(METADATA_VERSION, &requests::metadata_request(&[topic]))?;
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let id = partitions.find(|it| it.partition_index == partition).map(|it| it.leader_id);
+        let leader = response.brokers.iter().find(|broker| Some(broker.node_id) == id);
+        let leader =
+            leader.ok_or_else(|| BenchError::Kit("a partition has no leader".to_owned()))?;
+        resolve(&format!("{}:{}", leader.host.as_str(), leader.port))
     }
 
     /// Creates a topic with these settings.
@@ -243,6 +269,15 @@ impl Client {
                 .ok_or(BenchError::Malformed("ListOffsets"))? = partition.offset;
         }
         Ok(ends)
+    }
+
+    /// Returns the end offset of one partition, which this broker must lead.
+    pub(crate) fn end_offset(&mut self, topic: &str, partition: i32) -> Result<i64, BenchError> {
+        let request = requests::list_offsets_request(topic, partition..partition + 1, LATEST);
+        let response = self.0.call(LIST_OFFSETS_VERSION, &request)?;
+        let found = response.topics.first().and_then(|topic| topic.partitions.first());
+        let found = found.ok_or(BenchError::Malformed("ListOffsets"))?;
+        check("ListOffsets", Some(found.error_code)).map(|()| found.offset)
     }
 
     /// The number of a topic's partitions.

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::compare::cluster::{backup, floor, tiering};
+use crate::compare::cluster::{backup, floor, remote, tiering};
 
 mod client;
 mod compare;
@@ -57,6 +57,8 @@ enum Command {
     Queries(queries::Options),
     /// Measure what a job of a share group costs: with an order by key, and next to records that wait.
     Queues(queues::Options),
+    /// Measure a running cluster of Vltava or Kafka, and check that it keeps all acknowledged records.
+    Remote(remote::Options),
     /// Measure a cluster of many nodes on this machine: idle, after node failures, and with an added node.
     Scale(scale::Options),
     /// Measure what schemas cost: validation in Produce, and a SQL filter compared with one over JSON.
@@ -83,6 +85,7 @@ fn main() -> ExitCode {
         Command::Neighbors(options) => neighbors::run(&options).map_err(|error| error.to_string()),
         Command::Queries(options) => queries::run(&options).map_err(|error| error.to_string()),
         Command::Queues(options) => queues::run(&options).map_err(|error| error.to_string()),
+        Command::Remote(options) => remote::run(&options).map_err(|error| error.to_string()),
         Command::Scale(options) => scale::run(&options).map_err(|error| error.to_string()),
         Command::Schemas(options) => schemas::run(&options).map_err(|error| error.to_string()),
         Command::Sql(options) => sql::run(&options).map_err(|error| error.to_string()),

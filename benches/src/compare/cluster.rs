@@ -3,14 +3,10 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rdkafka::ClientContext;
-use rdkafka::config::ClientConfig;
-use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
+use rdkafka::producer::{BaseProducer, Producer};
 use tempfile::TempDir;
 use vltava_kit::broker::stable_port;
 use vltava_kit::{Broker, Cluster, Process, Tested};
@@ -23,11 +19,15 @@ use crate::error::{BenchError, foreign};
 use crate::vltava::{scratch, stop};
 
 pub(crate) mod backup;
+mod driver;
 pub(crate) mod floor;
 mod one_producer;
+pub(crate) mod remote;
 mod setup;
 mod small_batches;
 pub(crate) mod tiering;
+
+use driver::{Acks, LARGE_BYTES, SMALL_BYTES, send};
 
 /// The names of the parts, for `--only`.
 pub(super) const PARTS: [&str; 3] = [BASICS, SMALL_BATCHES, ONE_PRODUCER];
@@ -37,13 +37,12 @@ const ONE_PRODUCER: &str = "one producer with fsync";
 
 const NODES: usize = 3;
 const PARTITIONS: i32 = 6;
-/// The bytes that are produced as fast as possible, and the size of their records.
-const BYTES: u64 = 256 << 20;
-const RECORD_BYTES: u64 = 1 << 10;
-/// The time between two records at the fixed rate, which three JVMs can handle on two cores, and the duration
-/// of that load.
-const PERIOD: Duration = Duration::from_millis(10);
-const PACED: Duration = Duration::from_secs(8);
+/// How much is produced as fast as possible.
+const MEBIBYTES: u64 = 256;
+/// The records per second at the fixed rate, which three JVMs can handle on two cores, and the duration of
+/// that load.
+const RATE: u32 = 100;
+const PACED_SECONDS: u32 = 8;
 /// How often the loads run before they are measured, so that a JVM has compiled its code.
 const WARM_UPS: usize = 3;
 /// The number of leaders that are killed, one after the other.
@@ -211,29 +210,16 @@ impl Nodes {
         Ok(self.processes()?.into_iter().map(Process::cpu_time).sum::<Tested<_>>()?)
     }
 
-    fn producer(&self, settings: &[(&str, &str)]) -> Result<BaseProducer<Acks>, BenchError> {
-        let bootstrap: Vec<_> = (0..NODES).map(|node| self.address(node).to_string()).collect();
-        let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", bootstrap.join(",")).set("acks", "all");
-        for (key, value) in settings {
-            config.set(*key, *value);
-        }
-        let made = config.create_with_context(Acks::default());
-        made.map_err(|error: KafkaError| foreign("creating a producer")(error))
+    fn bootstrap(&self) -> String {
+        let addresses: Vec<_> = (0..NODES).map(|node| self.address(node).to_string()).collect();
+        addresses.join(",")
     }
 
     /// Returns the megabytes per second, and the CPU seconds of all nodes per gibibyte.
     fn throughput(&self) -> Result<(f64, f64), BenchError> {
-        let producer = self.producer(&[("linger.ms", "5"), ("batch.size", "1000000")])?;
-        let value = vec![b'v'; RECORD_BYTES as usize];
+        const BYTES: u64 = MEBIBYTES << 20;
         let before = self.cpu_time()?;
-        let started = Instant::now();
-        for _ in 0..BYTES / RECORD_BYTES {
-            send(&producer, "first", &value)?;
-        }
-        producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
-        producer.context().check()?;
-        let wall = started.elapsed();
+        let (_, wall) = driver::flood(&self.bootstrap(), "first", BYTES / LARGE_BYTES as u64)?;
         let cpu_time = self.cpu_time()?.saturating_sub(before);
         let gibibytes = BYTES as f64 / (1_u64 << 30) as f64;
         Ok((BYTES as f64 / 1e6 / wall.as_secs_f64(), cpu_time.as_secs_f64() / gibibytes))
@@ -242,21 +228,8 @@ impl Nodes {
     /// Returns the median and the 99th percentile of the acknowledgment latency at a fixed rate, in
     /// milliseconds.
     fn latency(&self) -> Result<(f64, f64), BenchError> {
-        let producer = self.producer(&[("linger.ms", "0")])?;
-        let value = [b'v'; 100];
-        let started = Instant::now();
-        let mut due = Duration::ZERO;
-        while due < PACED {
-            while started.elapsed() < due {
-                producer.poll(Duration::from_micros(100));
-            }
-            send(&producer, "first", &value)?;
-            due += PERIOD;
-        }
-        producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
-        producer.context().check()?;
-        let mut took: Vec<_> =
-            producer.context().acks().iter().map(|(sent, at)| *at - *sent).collect();
+        let acks = driver::paced(&self.bootstrap(), "first", RATE, PACED_SECONDS)?;
+        let mut took: Vec<_> = acks.iter().map(|ack| ack.at - ack.due).collect();
         took.sort_unstable();
         let quantile = |of: usize| took[took.len() * of / 100].as_secs_f64() * 1e3;
         Ok((quantile(50), quantile(99)))
@@ -268,9 +241,9 @@ impl Nodes {
         self.create("led", 1)?;
         let mut took = Vec::new();
         for _ in 0..FAILOVERS {
-            let producer = self.producer(&[("linger.ms", "0")])?;
-            for _ in 0..1000 {
-                send(&producer, "led", &[b'v'; 100])?;
+            let producer = driver::producer(&self.bootstrap(), &[("linger.ms", "0")])?;
+            for number in 0..1000 {
+                send(&producer, "led", (number, SMALL_BYTES), Instant::now())?;
                 producer.poll(Duration::from_millis(1));
             }
             producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
@@ -314,60 +287,12 @@ fn leader_in_full_sync(producer: &BaseProducer<Acks>, topic: &str) -> Result<i32
 fn first_ack_from_now(producer: &BaseProducer<Acks>, topic: &str) -> Result<Duration, BenchError> {
     let started = Instant::now();
     while started.elapsed() < TIMEOUT {
-        send(producer, topic, &[b'v'; 100])?;
+        send(producer, topic, (0, SMALL_BYTES), Instant::now())?;
         producer.poll(Duration::from_millis(5));
         let acks = producer.context().acks();
-        if let Some((_, at)) = acks.iter().find(|(sent, _)| *sent > started) {
-            return Ok(*at - started);
+        if let Some(ack) = acks.iter().find(|ack| ack.due > started) {
+            return Ok(ack.at - started);
         }
     }
     Err(BenchError::TooLong("another leader"))
-}
-
-fn send(producer: &BaseProducer<Acks>, topic: &str, value: &[u8]) -> Result<(), BenchError> {
-    let record =
-        |sent| BaseRecord::<(), [u8], _>::with_opaque_to(topic, Box::new(sent)).payload(value);
-    while let Err((error, _)) = producer.send(record(Instant::now())) {
-        if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
-            return Err(foreign("producing")(error));
-        }
-        producer.poll(Duration::from_millis(5));
-    }
-    producer.poll(Duration::ZERO);
-    Ok(())
-}
-
-/// The times when records were sent, and when they were acknowledged.
-#[derive(Default)]
-struct Acks {
-    acks: Mutex<Vec<(Instant, Instant)>>,
-    failure: Mutex<Option<String>>,
-}
-
-impl Acks {
-    fn acks(&self) -> std::sync::MutexGuard<'_, Vec<(Instant, Instant)>> {
-        self.acks.lock().expect("nobody panics while holding this")
-    }
-
-    fn check(&self) -> Result<(), BenchError> {
-        let failure = self.failure.lock().expect("nobody panics while holding this").take();
-        let what = || "a delivery".to_owned();
-        failure.map_or(Ok(()), |said| Err(BenchError::Foreign { what: what(), said }))
-    }
-}
-
-impl ClientContext for Acks {}
-
-impl ProducerContext for Acks {
-    type DeliveryOpaque = Box<Instant>;
-
-    fn delivery(&self, result: &DeliveryResult<'_>, sent: Box<Instant>) {
-        match result {
-            Ok(_) => self.acks().push((*sent, Instant::now())),
-            Err((error, _)) => {
-                let mut failure = self.failure.lock().expect("nobody panics while holding this");
-                failure.get_or_insert_with(|| error.to_string());
-            }
-        }
-    }
 }

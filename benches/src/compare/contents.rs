@@ -104,10 +104,12 @@ pub(crate) fn fetch_frame(
     fixtures::request_frame(ApiKey::Fetch, FETCH_VERSION, correlation_id, &request)
 }
 
-/// Reads all partitions of a topic from the start, one request at a time.
+/// Reads consecutive partitions of a topic from the start, one request at a time.
 #[derive(Debug)]
 pub(crate) struct Reader {
     topic: String,
+    /// The first of the partitions.
+    first: i32,
     /// The next offset of each partition.
     next: Vec<i64>,
     correlation_id: i32,
@@ -118,7 +120,13 @@ impl Reader {
     /// A reader at the start of a topic.
     pub(crate) fn new(topic: &str, partitions: i32) -> Self {
         let next = vec![0; partitions.unsigned_abs() as usize];
-        Self { topic: topic.to_owned(), next, correlation_id: 0, contents: Contents::default() }
+        Self {
+            topic: topic.to_owned(),
+            first: 0,
+            next,
+            correlation_id: 0,
+            contents: Contents::default(),
+        }
     }
 
     /// What was read so far.
@@ -133,7 +141,7 @@ impl Reader {
         let count = self.next.len();
         let first = self.correlation_id.unsigned_abs() as usize % count;
         let at = (first..first + count).map(|at| at % count);
-        let offsets = at.map(|at| (at as i32, self.next[at]));
+        let offsets = at.map(|at| (self.first + at as i32, self.next[at]));
         fetch_frame(&self.topic, offsets, PARTITION_BYTES_MAX, self.correlation_id)
     }
 
@@ -147,7 +155,7 @@ impl Reader {
         check("Fetch", Some(response.error_code))?;
         for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
             check("Fetch", Some(data.error_code))?;
-            let index = usize::try_from(data.partition_index).ok();
+            let index = usize::try_from(data.partition_index - self.first).ok();
             let next = index.and_then(|index| self.next.get_mut(index));
             let next = next.ok_or(BenchError::Malformed("Fetch"))?;
             for batch in split_batches(&data.records.unwrap_or_default()) {
@@ -244,6 +252,17 @@ pub(crate) fn read_each(
 ) -> Result<(), BenchError> {
     let ends = Client::connect(address)?.end_offsets(topic, partitions)?;
     read_until(&mut Reader::new(topic, partitions), &mut [Wire::connect(address)?], &ends, each)
+}
+
+/// Reads one partition up to its end, and calls `each` with every record. The offsets must have no gap.
+pub(crate) fn read_partition(
+    leader: SocketAddr,
+    (topic, partition): (&str, i32),
+    each: impl FnMut(Record<'_>),
+) -> Result<(), BenchError> {
+    let end = Client::connect(leader)?.end_offset(topic, partition)?;
+    let mut reader = Reader { first: partition, ..Reader::new(topic, 1) };
+    read_until(&mut reader, &mut [Wire::connect(leader)?], &[end], each)
 }
 
 /// Reads until each partition has reached its offset in `ends`.

@@ -45,7 +45,7 @@ use crate::error::BenchError;
 /// The number of connections that produce.
 const PRODUCERS: usize = 8;
 /// The first part of a run warms up caches and compilers, and does not count.
-const WARM_UP_SHARE: usize = 4;
+pub(crate) const WARM_UP_SHARE: usize = 4;
 /// The timeout for responses after the last record was due.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// `acks=all` on the wire.
