@@ -1,13 +1,16 @@
 # One broker for development. Programs on this host connect to localhost:9092, other services of this file to
-# vltava:9092. No login is required, so the port is published only on loopback.
+# vltava:9092. PostgreSQL clients use port 5433. No login is required, so the ports are published only on loopback.
 #
 # Load or build the image first (docs/operate/install.md), then: docker compose up -d
 services:
   vltava:
     image: localhost/vltava
     pull_policy: never
+    environment:
+      VLTAVA_POSTGRES: "0.0.0.0:5433"
     ports:
       - "127.0.0.1:9092:9092"
+      - "127.0.0.1:5433:5433"
     volumes:
       - data:/data
     restart: unless-stopped

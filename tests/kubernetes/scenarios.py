@@ -1,6 +1,8 @@
 """What is done to the releases, and what must hold afterwards."""
 import json
 import signal
+import socket
+import struct
 import urllib.request
 
 from load import PARTITIONS, RECORDS_PER_S, TOPIC, Reader, Writer
@@ -68,6 +70,13 @@ def uninstall(release, observer):
 def create_topic(release):
     created = release.vltava("topic", "create", TOPIC, f"--partitions={PARTITIONS}")
     assert "replicas=3" in created, created
+
+
+def postgres_offers_tls(release):
+    """Sends the SSLRequest of PostgreSQL's protocol through the Service."""
+    with socket.create_connection((release.host(NAME), 5433), timeout=60) as connection:
+        connection.sendall(struct.pack(">II", 8, 80877103))
+        return {b"S": True, b"N": False}[connection.recv(1)]
 
 
 def read_again(settings, acknowledged):
@@ -171,9 +180,11 @@ def changes(kubelet, chart, directory):
     """With TLS and logins. The producer is inside Kubernetes, and the consumer outside."""
     release = Release(kubelet, chart, "changes")
     release.secure(directory / "certificates")
+    release.values["postgres"] = True
     observer = Observer(release)
     log("install")
     install(release, observer)
+    assert postgres_offers_tls(release)
     create_topic(release)
     writer = observer.writer = Writer(release.internal_client())
     reader = Reader(release.external_client(), "all-the-time")
@@ -207,7 +218,7 @@ def reinstall(kubelet, chart, directory):
         assert status != 0 and error in output, output
     observer = Observer(release)
     log("install")
-    release.values["restApi"] = True
+    release.values |= {"restApi": True, "postgres": True}
     install(release, observer)
     create_topic(release)
     writer = Writer(release.internal_client())
@@ -215,6 +226,7 @@ def reinstall(kubelet, chart, directory):
     acknowledged = writer.close()
     with urllib.request.urlopen(f"http://{release.host(NAME)}:8082/subjects", timeout=60) as response:
         assert json.load(response) == []
+    assert not postgres_offers_tls(release)
     log("uninstall, and install with another cluster domain")
     uninstall(release, observer)
     default_domain = kubelet.network.cluster_domain

@@ -28,6 +28,9 @@ external:
 # Serves the REST API and the schema registry on port 8082.
 restApi: false
 
+# Serves PostgreSQL clients inside Kubernetes on port 5433. With tlsSecret, they need TLS and a login.
+postgres: false
+
 # Keys of `vltava settings`, such as num.partitions: 6. Quote numbers with more than 15 digits.
 settings: {}
 # More options of `vltava serve`, such as --log-json.

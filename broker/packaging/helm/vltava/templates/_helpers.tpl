@@ -31,6 +31,9 @@ app.kubernetes.io/component: broker
 {{- define "vltava.settings" -}}
 {{- $fixed := dict "listeners" "PLAINTEXT://[::]:9092" "cluster.secret.file" "/etc/vltava/secret/cluster.secret" }}
 {{- $_ := set $fixed "http.ssl.enable" (not (empty .Values.tlsSecret)) }}
+{{- if .Values.postgres }}
+  {{- $_ := set $fixed "postgres.ssl.enable" (not (empty .Values.tlsSecret)) }}
+{{- end }}
 {{- $settings := dict }}
 {{- if .Values.tlsSecret }}
   {{- $_ := set $fixed "listeners" "SASL_SSL://[::]:9092" }}

@@ -13,6 +13,9 @@ spec:
     {{- if .Values.restApi }}
     - { name: rest, port: 8082, targetPort: rest }
     {{- end }}
+    {{- if .Values.postgres }}
+    - { name: postgres, port: 5433, targetPort: postgres }
+    {{- end }}
 ---
 # The DNS names of the pods.
 apiVersion: v1

@@ -76,6 +76,9 @@ spec:
             {{- if .Values.restApi }}
             - "--http=[::]:8082"
             {{- end }}
+            {{- if .Values.postgres }}
+            - "--postgres=[::]:5433"
+            {{- end }}
             {{- range $key, $value := include "vltava.settings" . | fromJson }}
             {{- /* Helm would print a large number as 1e+09. */}}
             - {{ printf "--set=%s=%s" $key (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
@@ -129,6 +132,9 @@ spec:
             {{- end }}
             {{- if .Values.restApi }}
             - { name: rest, containerPort: 8082 }
+            {{- end }}
+            {{- if .Values.postgres }}
+            - { name: postgres, containerPort: 5433 }
             {{- end }}
           # There is no liveness probe: it would kill a node during a long recovery, again and again.
           readinessProbe:
