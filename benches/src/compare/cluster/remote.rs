@@ -80,7 +80,7 @@ impl Options {
         for name in self.bootstrap.split(',') {
             match resolve(name).and_then(Client::connect) {
                 Ok(client) => return Ok(client),
-                Err(error) => failures.push(error.to_string()),
+                Err(error) => failures.push(format!("cannot connect to {name}: {error}")),
             }
         }
         Err(BenchError::Kit(failures.join("; ")))
