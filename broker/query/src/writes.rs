@@ -151,7 +151,9 @@ impl Writes {
         let mut have_rows: BTreeMap<_, _> = keys.zip(had_rows.iter().copied()).collect();
         for earlier in self.statements.iter().filter(|it| it.topic == delete.topic) {
             if earlier.truncated.is_some() {
-                have_rows.values_mut().for_each(|has_row| *has_row = false);
+                for has_row in have_rows.values_mut() {
+                    *has_row = false;
+                }
             }
             for Record { key, value, .. } in &earlier.records {
                 have_rows.entry(key).and_modify(|has_row| *has_row = value.is_some());
