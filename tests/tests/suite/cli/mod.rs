@@ -103,7 +103,11 @@ pub(crate) fn run(arguments: &[&str], input: &str) -> Tested<process::Output> {
 
 /// Standard error without the reports of long waits, which depend on the load of the machine.
 pub(crate) fn without_waits(stderr: &str) -> String {
-    stderr.split_inclusive('\n').filter(|it| !it.starts_with("vltava: still waiting: ")).collect()
+    let is_wait = |line: &str| {
+        line.starts_with("vltava: still waiting: ")
+            || line.contains("the statement is still waiting for results")
+    };
+    stderr.split_inclusive('\n').filter(|it| !is_wait(it)).collect()
 }
 
 /// `serve` must reject these arguments: with a nonzero exit code, one line that names the cause, no ready
