@@ -117,12 +117,16 @@ impl Client {
         }
         let prepared = Arc::clone(prepared);
         let options = options.clone();
+        let is_cursor = options.is_cursor
+            && matches!(prepared.statement, Statement::Select { emit_changes: false, .. });
+        let idle_permit = if is_cursor { Some(self.reserve_cursor().await?) } else { None };
         let thread = self.reserve_thread().await?;
         let (session, chunks) = self.session();
         unmetered(|| {
             session.spawn(move |session| {
                 let _thread = thread;
                 session.must_scan = must_scan;
+                session.idle_permit = idle_permit;
                 prepared::execute(session, &prepared, &arguments, &options)
             });
         });
@@ -227,6 +231,17 @@ impl Client {
         session.dialect = self.dialect;
         session.tolerance = self.tolerance;
         (session, lines)
+    }
+
+    /// A cursor gets the permit of an idle query before it starts. If it found none later, it would keep
+    /// the permit of a running query, and so block other queries.
+    async fn reserve_cursor(&self) -> Result<Reservation, SqlError> {
+        let deadline = tokio::time::Instant::now() + ADMISSION_WAIT;
+        self.capacity.pool(Activity::Idle).reserve(1, deadline).await.map_err(|_| {
+            let help = "close a cursor, try again, or use another node";
+            SqlError::new(Span::default(), "too many cursors are open", help)
+                .with_state(SqlState::InsufficientResources)
+        })
     }
 
     async fn reserve_thread(&self) -> Result<Reservation, SqlError> {

@@ -84,8 +84,10 @@ impl QueryPlace {
             return held.is_idle;
         }
         let Ok(memory) = pool.try_reserve(bytes) else { return false };
-        // `EMIT CHANGES` keeps its permit, which no other kind of query needs.
-        if self.kind != Kind::Stream {
+        // A cursor has its permit already. `EMIT CHANGES` keeps its own, which no other kind of query needs.
+        if session.idle_permit.is_some() {
+            held.permit = None;
+        } else if self.kind != Kind::Stream {
             let Ok(permit) = session.capacity.pool(Activity::Idle).try_reserve(1) else {
                 return false;
             };

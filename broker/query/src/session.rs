@@ -121,6 +121,8 @@ pub(super) struct Session {
     has_reported_quota: bool,
     /// Why the lookup of its statement has already given way to a scan.
     pub(super) must_scan: Option<String>,
+    /// For a cursor: the permit with which its query can become idle.
+    pub(super) idle_permit: Option<Reservation>,
     /// The value of `vltava.dialect`. `None` stands for the cluster's.
     pub(super) dialect: Option<u16>,
     /// See [`Client::tolerance`](crate::Client::tolerance).
@@ -142,6 +144,7 @@ impl Session {
             quota: access.quota(front_end.client_id),
             has_reported_quota: false,
             must_scan: None,
+            idle_permit: None,
             dialect: None,
             tolerance: Tolerance::default(),
             access,

@@ -53,7 +53,7 @@ impl Session {
 
     /// Runs a statement that only waits. It changes nothing, so it can be canceled.
     async fn flush(&mut self, prepared: &Arc<Prepared>, portal: &mut Portal) -> Result<(), Stop> {
-        let mut response = self.start(prepared, portal.take_arguments()?).await?;
+        let mut response = self.start(prepared, portal.take_arguments()?, false).await?;
         loop {
             match wait(&mut self.connection, self.deadline, response.next()).await? {
                 Some(Line::End {}) => return Ok(()),
@@ -79,7 +79,7 @@ impl Session {
         if prepared.statement.is_write() {
             return self.write(prepared, arguments).await;
         }
-        let mut response = self.start(prepared, arguments).await?;
+        let mut response = self.start(prepared, arguments, false).await?;
         // Only a materialized view can be canceled. Any other change might take effect all the same.
         let is_cancelable =
             matches!(&prepared.statement, Statement::CreatePipeline(it) if it.view.is_some());

@@ -32,6 +32,7 @@ pub(super) struct Portal {
     pub(super) number: u64,
     /// Whether it stays open after a commit.
     pub(super) is_held: bool,
+    is_named: bool,
     /// The rows that `FETCH` or `SHOW` has sent.
     pub(super) sent: u64,
     /// For the query of a `COPY`.
@@ -62,6 +63,7 @@ impl Portal {
             formats,
             number: 0,
             is_held: false,
+            is_named: false,
             sent: 0,
             copy: None,
             arguments,
@@ -103,6 +105,7 @@ impl Session {
         portal.memory = self.reserve(name, bytes)?;
         self.opened += 1;
         portal.number = self.opened;
+        portal.is_named = !name.is_empty();
         Ok(portal)
     }
 
@@ -123,7 +126,7 @@ impl Session {
         let cursor = Portal::new(Arc::new(parsed), declaration.take_arguments()?, Vec::new());
         let mut cursor = self.open(name, cursor)?;
         cursor.is_held = is_held;
-        let mut response = self.start(query, cursor.take_arguments()?).await?;
+        let mut response = self.start(query, cursor.take_arguments()?, true).await?;
         let mut has_started = false;
         while !has_started {
             let next = wait(&mut self.connection, self.deadline, response.peek()).await?;
@@ -143,12 +146,13 @@ impl Session {
         &mut self,
         prepared: &Arc<Prepared>,
         arguments: Vec<Argument>,
+        is_cursor: bool,
     ) -> Result<Response, Stop> {
         if !self.transaction.writes.is_empty() {
             self.warn("this statement does not see the uncommitted writes of its transaction");
         }
         let uncommitted = self.transaction.writes.topics();
-        let options = Options { uncommitted, ..self.settings.options() };
+        let options = Options { uncommitted, is_cursor, ..self.settings.options() };
         let work = Box::pin(self.client.execute(prepared, arguments, &options));
         Ok(wait(&mut self.connection, self.deadline, work).await??)
     }
@@ -189,7 +193,9 @@ impl Session {
         };
         values::check_formats(formats, columns.len())?;
         if let Some(arguments) = portal.arguments.take() {
-            portal.response = Some(self.start(prepared, arguments).await?);
+            // Drivers implement their cursors in this way.
+            let is_cursor = portal.is_named && rows_max != u64::MAX;
+            portal.response = Some(self.start(prepared, arguments, is_cursor).await?);
         }
         let is_stream = emits_changes(prepared);
         let end = timeout.filter(|_| is_stream).map(|it| Instant::now() + it);

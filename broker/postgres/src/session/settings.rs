@@ -200,6 +200,7 @@ impl Settings {
             settings: Arc::clone(&self.values.current),
             confirmed: (!token.is_empty())
                 .then(|| Confirmation { statement: 0, token: token.to_owned() }),
+            is_cursor: false,
         }
     }
 

@@ -48,6 +48,8 @@ pub struct Options {
     pub settings: Arc<BTreeMap<String, String>>,
     /// The consent to what an earlier execution has described with [`Line::Confirm`].
     pub confirmed: Option<Confirmation>,
+    /// Whether its client reads the rows in parts, and may pause for a long time.
+    pub is_cursor: bool,
 }
 
 impl Prepared {

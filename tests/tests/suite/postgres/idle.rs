@@ -5,13 +5,12 @@ use vltava_tests::harness::{Broker, Suite, Tested, eventually, until};
 
 use super::sessions::{code, log_in, options, run, used_bytes};
 
-/// The idle and the running queries of one user.
+/// The cursors of one user.
 const IDLE_MAX: usize = 10;
-const RUNNING_MAX: usize = 2;
 const MIB: f64 = 1_048_576.0;
 
 pub(super) fn add(suite: &mut Suite) {
-    suite.add(idle_cursors_block_no_query_until_their_limit).takes(4, 30);
+    suite.add(idle_cursors_block_only_further_cursors).takes(4, 30);
     suite.add(smallest_node_runs_a_query_beside_changes_and_cursors).takes(3, 30);
 }
 
@@ -30,7 +29,7 @@ fn open(client: &mut Client, name: &str, bytes: usize, rest: &str) -> Tested {
     run(client, &format!("DECLARE {name} CURSOR WITH HOLD FOR {query}; FETCH {name}")).map(drop)
 }
 
-fn idle_cursors_block_no_query_until_their_limit() -> Tested {
+fn idle_cursors_block_only_further_cursors() -> Tested {
     let (broker, mut client) = start(8192)?;
     // The first is idle before its scan has ended, and the second before a large row.
     open(&mut client, "early", 20_000, "")?;
@@ -42,18 +41,22 @@ fn idle_cursors_block_no_query_until_their_limit() -> Tested {
     eventually("all cursors are idle", || Ok(used_bytes(&broker, "queries")? < 1.0))?;
     assert!(used_bytes(&broker, "sql_sessions")? > 5.0 * MIB);
 
-    for number in 0..RUNNING_MAX {
-        open(&mut client, &format!("running{number}"), 1_000, "ORDER BY id")?;
-    }
-    // If `DECLARE` did not wait too, a later `TRUNCATE` could overtake its query.
-    for start in ["", "DECLARE late CURSOR WITH HOLD FOR"] {
-        let waiting = format!("SET LOCAL statement_timeout = 600; {start} SELECT count(*) FROM t");
-        assert_eq!(code(client.batch_execute(&waiting)), "57014", "{start}");
-    }
+    // A further cursor waits, also if it is the portal of a driver. Other queries do not.
+    let late =
+        "SET LOCAL statement_timeout = 600; DECLARE late CURSOR WITH HOLD FOR SELECT id FROM t";
+    assert_eq!(code(client.batch_execute(late)), "57014");
+    let mut transaction = client.transaction()?;
+    let portal = transaction.bind("SELECT id FROM t", &[])?;
+    transaction.batch_execute("SET LOCAL statement_timeout = 600")?;
+    assert_eq!(code(transaction.query_portal(&portal, 1)), "57014");
+    drop(portal);
+    transaction.rollback()?;
+    assert_eq!(run(&mut client, "SELECT count(*) FROM t")?, ["300"]);
     let catalog = "SELECT relname FROM pg_class WHERE relname = 't'";
     assert_eq!(run(&mut client, catalog)?, ["t"]);
 
-    run(&mut client, "CLOSE running0")?;
+    run(&mut client, "CLOSE c2")?;
+    open(&mut client, "late", 1_000, "ORDER BY id")?;
     assert_eq!(run(&mut client, "FETCH ALL FROM early")?.len(), 299);
     assert_eq!(run(&mut client, "FETCH ALL FROM large")?, [format!("2 {}", "x".repeat(200_002))]);
 
@@ -83,6 +86,11 @@ fn smallest_node_runs_a_query_beside_changes_and_cursors() -> Tested {
 
     // This one is too large to become idle.
     open(&mut client, "large", 30_000, "ORDER BY id")?;
+    // If `DECLARE` did not wait too, a later `TRUNCATE` could overtake its query.
+    for start in ["", "DECLARE late CURSOR WITH HOLD FOR"] {
+        let waiting = format!("SET LOCAL statement_timeout = 600; {start} SELECT count(*) FROM t");
+        assert_eq!(code(client.batch_execute(&waiting)), "57014", "{start}");
+    }
     run(&mut client, "INSERT INTO t VALUES (301)")?;
     assert_eq!(run(&mut client, "SELECT relname FROM pg_class WHERE relname = 't'")?, ["t"]);
     assert!(run(&mut client, "FETCH one")?.is_empty());
