@@ -344,7 +344,7 @@ impl<'a> Execution<'a> {
         // An invalid expression has no type, so its own error comes first.
         let value = self.evaluate(expr)?;
         let cast = self.assignment(column, expr)?;
-        let value = self.assign(cast, expr, value).and_then(|it| column.fit(it));
+        let value = self.assign(cast, expr, value).and_then(|it| column.fit(it, self.arena));
         value.map_err(|it| it.within(&column.name)).map_err(failed_at(expr.span))
     }
 

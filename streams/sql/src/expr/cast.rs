@@ -213,6 +213,9 @@ impl Cast {
             (Type::Integer(_), Value::Text(text)) if text.trim_ascii().parse::<i128>().is_ok() => {
                 Decimal::parse(text.trim_ascii()).map_or(value, Value::Number)
             }
+            (Type::Decimal(Some(_)), Value::Text(text)) => {
+                Decimal::parse(text.trim_ascii()).map_or(value, Value::Number)
+            }
             _ => value,
         };
         let cast = self.to.cast(value, is_try, arena)?;

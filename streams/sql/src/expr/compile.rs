@@ -433,6 +433,9 @@ impl Compiler<'_> {
                 Code::empty(expr).function(&functions::text::INTEGER_HEX, args)?
             }
             Some(Operation::FloatExp) => Code::empty(expr).function(&number::FLOAT_EXP, args)?,
+            Some(Operation::JsonbConcat) => {
+                Code::empty(expr).function(&functions::json::JSONB_CONCAT, args)?
+            }
             Some(Operation::Cast(to)) => {
                 let is_try = matches!(expr.kind, ExprKind::Cast { is_try: true, .. });
                 Code::empty(expr).cast(to, is_try, args.swap_remove(0))?

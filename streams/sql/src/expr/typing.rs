@@ -31,6 +31,8 @@ pub(crate) enum Operation {
     FloatExp,
     /// `||` with an array. It has whether each operand is one.
     Concat([bool; 2]),
+    /// `||` of two values of the type `jsonb`, in which a scalar counts as an array of itself.
+    JsonbConcat,
 }
 
 impl Typing {

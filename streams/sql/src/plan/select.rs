@@ -196,6 +196,9 @@ impl<'a> Binder<'a> {
         let windows = names.windows_of(select, order_by, is_stream)?;
         let qualify = names.qualify(select)?;
         let unnesting = names.bind_row_calls(computed_last(select, order_by).collect())?;
+        if unnesting.is_some() {
+            names.binder.check_rows_precede_distinct(select, order_by)?;
+        }
         let has_header = names.binder.with_header.contains(&select.span);
         let repeats_names = has_header && names.binder.now.is_none();
         let mut projection = Projection { has_header, repeats_names, ..Projection::default() };

@@ -326,6 +326,7 @@ impl Names<'_, '_> {
             (Some(Operation::IntegerHex), _) => Some("gives at most 8 digits".to_owned()),
             (Some(Operation::FloatExp), _) => Some("fails if it underflows".to_owned()),
             (Some(Operation::Concat(_)), _) => Some("takes NULL for an empty array".to_owned()),
+            (Some(Operation::JsonbConcat), _) => Some("gives an array for two strings".to_owned()),
             (Some(Operation::Cast(cast)), _) if cast.prints_array() => {
                 Some("writes the array in braces".to_owned())
             }

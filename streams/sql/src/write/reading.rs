@@ -19,7 +19,7 @@ use crate::catalog::Catalog;
 use crate::column::{Argument, ColumnType};
 use crate::compile::Plan;
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::children;
+use crate::expr::{children, has};
 use crate::pg_catalog::names::without_schema;
 use crate::plan::has_row_call;
 use crate::plan::inference::is_assignable;
@@ -103,12 +103,7 @@ impl<'s> Write<'s> {
         let assignments = update.map_or_default(|it| it.assignments.as_slice());
         let mut columns: Vec<TargetColumn> = Vec::new();
         for (name, value) in assignments {
-            if has_row_call(value) {
-                let message = "a function that returns rows cannot be assigned";
-                let help = "call it in FROM, as in SET n = g FROM generate_series(1, 3) g";
-                let error = SqlError::new(value.span, message, help);
-                return Err(error.with_state(SqlState::FeatureNotSupported));
-            }
+            check_assigned(value)?;
             let column = target.column(name)?;
             if columns.iter().any(|it| it.name == column.name) {
                 let message = format!("{} is assigned twice", column.name);
@@ -343,6 +338,24 @@ fn literals<'s>(insert: &'s InsertQuery, count: usize) -> Vec<Option<&'s Expr>> 
     all
 }
 
+/// Rejects the functions that PostgreSQL does not allow in `SET`.
+fn check_assigned(value: &Expr) -> Result<(), SqlError> {
+    let (message, help) = if has_row_call(value) {
+        (
+            "a function that returns rows cannot be assigned",
+            "call it in FROM, as in SET n = g FROM generate_series(1, 3) g",
+        )
+    } else if has(value, |kind| matches!(kind, ExprKind::Call(call) if call.over.is_some())) {
+        (
+            "a window function cannot be assigned",
+            "compute it in a subquery in FROM, and join that by the key",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(SqlError::new(value.span, message, help).with_state(SqlState::FeatureNotSupported))
+}
+
 /// Whether a literal column may be a key of grouping sets, and so be NULL in some rows.
 fn may_be_rolled_up(select: &Select, item: &SelectItem) -> bool {
     let SelectItem::Expr { alias, .. } = item else { return false };
@@ -402,8 +415,9 @@ impl<'a> Execution<'a> {
                 Origin::Literal(expr) if expr.is_default() => continue,
                 Origin::Literal(expr) => self.value(column, expr)?,
                 Origin::Selected(slot, ty) => {
-                    let value =
-                        self.converted(column, slots[slot], ty).and_then(|it| column.fit(it));
+                    let value = self
+                        .converted(column, slots[slot], ty)
+                        .and_then(|it| column.fit(it, self.arena));
                     value.map_err(|it| it.within(&column.name)).map_err(failed_at(*span))?
                 }
             };

@@ -4,7 +4,7 @@
 
 use crate::ast::TypeName;
 use crate::value::time::{self, DAY, Written};
-use crate::value::{Failure, Value};
+use crate::value::{Arena, Failure, Value};
 
 /// The digits of a second that a timestamp has.
 const FRACTION_DIGITS: u32 = 6;
@@ -34,7 +34,11 @@ impl Restriction {
         })
     }
 
-    pub(super) fn apply(self, value: Value<'_>) -> Result<Value<'_>, Failure> {
+    pub(super) fn apply<'a>(
+        self,
+        value: Value<'a>,
+        arena: &'a Arena,
+    ) -> Result<Value<'a>, Failure> {
         match (self, value) {
             (Self::Length(name, most), Value::Text(text)) => match text.char_indices().nth(most) {
                 None => Ok(value),
@@ -46,9 +50,9 @@ impl Restriction {
                     Err(Failure::new(format_args!("the text is too long for {name}({most})")))
                 }
             },
-            (Self::Clock, Value::Text(text)) if !is_clock(text) => {
-                Err(Failure::new("the text is not a valid time in the form HH:MM:SS"))
-            }
+            (Self::Clock, Value::Text(text)) => full_clock(text.trim_ascii())
+                .map(|it| Value::Text(arena.text(&it)))
+                .ok_or_else(|| Failure::new("the text is not a valid time in the form HH:MM:SS")),
             (Self::Precision(unit), Value::Local(micros)) => round(micros, unit).map(Value::Local),
             (Self::Precision(unit), Value::Instant(micros)) => {
                 round(micros, unit).map(Value::Instant)
@@ -58,10 +62,16 @@ impl Restriction {
     }
 }
 
-/// Times are compared as texts, so each needs its seconds, and two digits in each part.
-fn is_clock(text: &str) -> bool {
-    matches!(text.as_bytes(), [_, _, b':', _, _, b':', _, _, ..])
-        && Written::parse(&format!("2000-01-01 {text}")).is_some()
+/// Times are compared as texts, so each gets its seconds, and two digits in each part.
+fn full_clock(text: &str) -> Option<String> {
+    Written::parse(&format!("2000-01-01 {text}"))?;
+    let end = text.find(|it: char| !it.is_ascii_digit() && it != ':').unwrap_or(text.len());
+    let (clock, rest) = text.split_at(end);
+    let mut parts = clock.split(':');
+    let (hours, minutes) = (parts.next()?, parts.next()?);
+    // PostgreSQL takes two parts before a fraction for minutes and seconds.
+    let seconds = parts.next().or_else(|| (!rest.starts_with('.')).then_some("0"))?;
+    Some(format!("{hours:0>2}:{minutes:0>2}:{seconds:0>2}{rest}"))
 }
 
 fn round(micros: i64, unit: i64) -> Result<i64, Failure> {

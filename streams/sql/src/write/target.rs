@@ -32,8 +32,8 @@ pub(super) struct TargetColumn {
 
 impl TargetColumn {
     /// Checks or rounds a value that has the type of the column, as its declaration says.
-    pub(super) fn fit<'a>(&self, value: Value<'a>) -> Result<Value<'a>, Failure> {
-        self.restriction.map_or(Ok(value), |it| it.apply(value))
+    pub(super) fn fit<'a>(&self, value: Value<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
+        self.restriction.map_or(Ok(value), |it| it.apply(value, arena))
     }
 }
 

@@ -154,7 +154,7 @@ fn omitted_columns_get_their_defaults_and_rows_get_random_keys() {
     assert_eq!(keyed[0].key, Some(b"k".into()));
 }
 
-/// The outcomes are PostgreSQL's, except that it also accepts a time without its seconds.
+/// The outcomes are PostgreSQL's.
 #[test]
 fn values_must_fit_the_declared_types() {
     for (ty, value, expected) in [
@@ -163,7 +163,10 @@ fn values_must_fit_the_declared_types() {
         ("char", "ab", Err("22001")),
         ("time", "09:30:00.5", Ok("09:30:00.5")),
         ("time", "25:00:00", Err("22007")),
-        ("time", "9:30", Err("22007")),
+        ("time", "9:30", Ok("09:30:00")),
+        ("time", "9:05:00", Ok("09:05:00")),
+        ("numeric(5, 1)", "9999.95", Err("22003")),
+        ("numeric(5, 1)", "many", Err("22P02")),
         ("timetz", "banana", Err("22007")),
         ("timestamp(0)", "2024-12-31 23:59:59.5", Ok("2025-01-01T00:00:00")),
         ("timestamp(0)", "1999-12-31 23:59:59.5", Ok("1999-12-31T23:59:59")),

@@ -7,6 +7,8 @@ use crate::value::json::{Members, write_string};
 use crate::value::jsonb::{self, Style};
 use crate::value::{Arena, Failure, Value, Writer, check_unique};
 
+pub(in crate::expr) const JSONB_CONCAT: Function = Function::new("||", &[Any, Any], concat);
+
 pub(in crate::expr) const BUILD_ARRAY: Function =
     Function::new("jsonb_build_array json_build_array", &[Any], |args| {
         container('[', args.arena, &mut |out| {

@@ -42,6 +42,9 @@ impl Inference<'_> {
                 let is_array = |at: usize| matches!(all[at].ty(), None | Some(Array(_)));
                 operation = Some(Operation::Concat([is_array(0), is_array(1)]));
             }
+            ExprKind::Binary(_, Concat, _) if are_jsonb([&all[0], &all[1]]) => {
+                operation = Some(Operation::JsonbConcat);
+            }
             ExprKind::Binary(_, Add | Subtract | Multiply | Divide, _) | ExprKind::Negate(_) => {
                 result = self.shape(expr).scalar().filter(|ty| ty.is_integer());
                 if result.is_some() && matches!(expr.kind, ExprKind::Binary(_, Divide, _)) {

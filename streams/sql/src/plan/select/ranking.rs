@@ -4,9 +4,9 @@
 
 use vltava_schemas::Type;
 
-use super::{PLACES_MAX, Ranking, Selected, computed_last, expressions, upper_limit};
+use super::{PLACES_MAX, Ranking, Selected, computed_last, expressions, selected_as, upper_limit};
 use crate::ast::{Expr, ExprKind, OrderBy, Select};
-use crate::error::{Span, SqlError};
+use crate::error::{Span, SqlError, SqlState};
 use crate::expr::{Program, children};
 use crate::plan::conditions::Condition;
 use crate::plan::over::{Ordered, Windows, window_calls};
@@ -150,6 +150,27 @@ impl<'a> Binder<'a> {
             (_, key) => key,
         };
         key.iter().map(|&slot| SortKey { slot, is_descending: false, nulls_first: false }).collect()
+    }
+
+    /// For a `SELECT` with functions that return rows. If it has `ORDER BY`, and no key needs their rows,
+    /// PostgreSQL calls them after `DISTINCT ON`. Here, they are always called before.
+    pub(super) fn check_rows_precede_distinct(
+        &self,
+        select: &Select,
+        order_by: &[OrderBy],
+    ) -> Result<(), SqlError> {
+        let on = select.distinct.as_deref().unwrap_or_default();
+        let mut keys = order_by.iter().map(|key| &key.expr).chain(on);
+        if !self.rules.has_typed_values
+            || on.is_empty()
+            || order_by.is_empty()
+            || keys.any(|key| has_row_call(selected_as(self, select, key)))
+        {
+            return Ok(());
+        }
+        let message = "DISTINCT ON would keep only one of the rows that a function returns";
+        let help = "move DISTINCT ON into a subquery, and call the function outside of it";
+        Err(SqlError::new(on[0].span, message, help).with_state(SqlState::FeatureNotSupported))
     }
 
     /// `DISTINCT ON`: a table of the first row of each partition.
