@@ -24,7 +24,9 @@ def adapt_link(match, directory):
         return match[0]
     target = posixpath.normpath(posixpath.join("docs", directory, path))
     if not target.startswith("docs/"):
-        return text if text.strip("`") == target else f"{text} (`{target}`)"
+        # A text that is only the end of the path would repeat it.
+        is_path = text.strip("`") == target or text.startswith("`") and target.endswith("/" + text.strip("`"))
+        return f"`{target}`" if is_path else f"{text} (`{target}`)"
     if posixpath.basename(path) == "README.md":
         return f"[{text}]({path.removesuffix('README.md')}index.md{anchor})"
     return match[0]
