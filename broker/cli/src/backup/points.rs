@@ -25,6 +25,8 @@ use super::PointJson;
 use crate::progress::Progress;
 use crate::{CommandError, output};
 
+/// How often `verify` reads a backup whose objects expire meanwhile.
+const VERIFY_PASSES_MAX: usize = 5;
 const SEGMENTS_UNREAD: &str =
     "note: only the names and sizes of the remote segments were checked; --remote also reads them";
 
@@ -95,9 +97,8 @@ pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
 
 pub(super) async fn verify(args: &SourceArgs, reads_remote: bool) -> Result<(), CommandError> {
     let (url, store, stores) = open(args).await?;
-    let mut catalog = catalog(&*store, stores.clone(), args).await.map_err(CommandError::failed)?;
-    let (mut rows, mut errors) =
-        read_all(&mut catalog, &store, reads_remote).await.map_err(CommandError::failed)?;
+    let (catalog, mut rows, mut errors) =
+        read_unexpired(&store, &stores, args, reads_remote).await.map_err(CommandError::failed)?;
     let undecryptable = errors.iter().find(|error| error.is_undecryptable()).cloned();
     errors.retain(|error| !error.is_undecryptable());
     let damaged: Vec<_> = errors.iter().map(ToString::to_string).collect();
@@ -220,6 +221,37 @@ async fn check_points(catalog: &mut Catalog<'_>) -> Result<Vec<Row>, ReadError> 
         bar.add(1);
     }
     Ok(rows)
+}
+
+/// Lists the store, and reads it with [`read_all`]. A point that expires meanwhile looks damaged, so errors
+/// are checked again if a listed object has been deleted.
+async fn read_unexpired<'a>(
+    store: &'a Arc<dyn Store>,
+    stores: &Arc<ObjectStores>,
+    args: &SourceArgs,
+    reads_remote: bool,
+) -> Result<(Catalog<'a>, Vec<Row>, Vec<ReadError>), ReadError> {
+    let mut listed = catalog(&**store, stores.clone(), args).await?;
+    let mut passes = 0;
+    loop {
+        let (rows, errors) = read_all(&mut listed, store, reads_remote).await?;
+        passes += 1;
+        if errors.is_empty() {
+            return Ok((listed, rows, errors));
+        }
+        let newer = catalog(&**store, stores.clone(), args).await?;
+        if listed.objects.keys().all(|name| newer.objects.contains_key(name)) {
+            return Ok((listed, rows, errors));
+        }
+        if passes == VERIFY_PASSES_MAX {
+            output::warn(
+                "objects were deleted during each check, so a missing one may have expired",
+            );
+            return Ok((listed, rows, errors));
+        }
+        output::warn("objects were deleted during the check, so it begins again");
+        listed = newer;
+    }
 }
 
 /// Reads all manifests and packs, and the remote segments if `reads_remote` is set. Returns the points, and
