@@ -119,7 +119,12 @@ impl Client {
         let options = options.clone();
         let is_cursor = options.is_cursor
             && matches!(prepared.statement, Statement::Select { emit_changes: false, .. });
-        let idle_permit = if is_cursor { Some(self.reserve_cursor().await?) } else { None };
+        // If a cursor found no permit when it becomes idle, it could be canceled in favor of other queries.
+        let idle_permit = if is_cursor {
+            Some(self.reserve(Activity::Idle, "too many cursors are open").await?)
+        } else {
+            None
+        };
         let thread = self.reserve_thread().await?;
         let (session, chunks) = self.session();
         unmetered(|| {
@@ -233,24 +238,18 @@ impl Client {
         (session, lines)
     }
 
-    /// A cursor gets the permit of an idle query before it starts. If it found none later, it would keep
-    /// the permit of a running query, and so block other queries.
-    async fn reserve_cursor(&self) -> Result<Reservation, SqlError> {
+    /// Waits for a permit. `exhausted` is the message of the error if none becomes free.
+    async fn reserve(&self, activity: Activity, exhausted: &str) -> Result<Reservation, SqlError> {
         let deadline = tokio::time::Instant::now() + ADMISSION_WAIT;
-        self.capacity.pool(Activity::Idle).reserve(1, deadline).await.map_err(|_| {
+        self.capacity.pool(activity).reserve(1, deadline).await.map_err(|_| {
             let help = "close a cursor, try again, or use another node";
-            SqlError::new(Span::default(), "too many cursors are open", help)
+            SqlError::new(Span::default(), exhausted, help)
                 .with_state(SqlState::InsufficientResources)
         })
     }
 
     async fn reserve_thread(&self) -> Result<Reservation, SqlError> {
-        let deadline = tokio::time::Instant::now() + ADMISSION_WAIT;
-        self.capacity.pool(Activity::Thread).reserve(1, deadline).await.map_err(|_| {
-            let help = "close a cursor, try again, or use another node";
-            SqlError::new(Span::default(), "too many statements are running", help)
-                .with_state(SqlState::InsufficientResources)
-        })
+        self.reserve(Activity::Thread, "too many statements are running").await
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A query is idle while it waits for its client, or for new records. It then holds only the memory that it
 //! uses, and holds that in the pool of sessions, for which nothing waits. If it does not fit there, it keeps
-//! its place.
+//! its place. If its client then reads nothing while another query waits for that place, it fails.
 //!
 //! **Invariant:** a query computes only with its whole place. It waits for that as a new query does, so idle
 //! queries cannot block each other.
@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use vltava_base::resources::{Reservation, Use};
 use vltava_sql::response::Line;
 use vltava_sql::{Plan, is_catalog_topic, is_computed_topic};
@@ -22,8 +22,8 @@ use super::session::{ADMISSION_WAIT, SAMPLES_PER_QUERY, SHORT_ADMISSION_WAIT, Se
 const IDLE_BYTES: usize = 256 << 10;
 /// Idle queries leave one part in this many of a user's memory for sessions to prepared statements.
 const STATEMENTS_PART: usize = 4;
-/// How often `EMIT CHANGES` asks for its memory. If it queued, it would delay the small writes of its user.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long `EMIT CHANGES` queues for its memory at a time, and so can delay a small write of its user.
+const QUEUE_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// Allows a query to run until it is dropped.
 pub(super) struct QueryPlace {
@@ -98,6 +98,12 @@ impl QueryPlace {
         true
     }
 
+    /// Whether something waits for the permit or the memory that the query holds.
+    pub(super) fn is_awaited(&self) -> bool {
+        let held = self.held.lock();
+        held.permit.iter().chain(&held.memory).any(Reservation::is_awaited)
+    }
+
     /// Waits for the whole place, if the query is idle. `EMIT CHANGES` waits without a limit.
     pub(super) fn resume(&self, session: &mut Session) -> Result<(), Stop> {
         if !self.held.lock().is_idle {
@@ -111,7 +117,7 @@ impl QueryPlace {
         let pool = session.access().memory(Use::Queries);
         let mut report_at = Some(Instant::now() + SHORT_ADMISSION_WAIT);
         let memory = loop {
-            if let Ok(memory) = pool.try_reserve(self.bytes) {
+            if let Ok(memory) = session.wait(timeout(QUEUE_TIME_MAX, pool.acquire(self.bytes)))? {
                 break memory;
             }
             if report_at.take_if(|at| *at <= Instant::now()).is_some() {
@@ -119,7 +125,6 @@ impl QueryPlace {
                 session.send(&Line::Warning(warning.to_owned()))?;
                 session.flush()?;
             }
-            session.sleep(RETRY_PAUSE)?;
         };
         let mut held = self.held.lock();
         held.memory = vec![memory];
@@ -130,14 +135,16 @@ impl QueryPlace {
 
 impl Kind {
     fn admit(self, session: &Session, bytes: usize) -> Result<Held, Stop> {
-        let wait = if self == Self::Stream { SHORT_ADMISSION_WAIT } else { ADMISSION_WAIT };
-        let deadline = Instant::now() + wait;
-        let reserve = |activity, kind| session.reserve_permit(activity, kind, deadline).map(Some);
+        let now = Instant::now();
+        let reserve = |activity, kind, wait| session.reserve_permit(activity, kind, now + wait);
         let permit = match self {
-            Self::Scan => reserve(Activity::Query, "queries")?,
-            Self::Stream => reserve(Activity::Stream, "queries with EMIT CHANGES")?,
+            Self::Scan => Some(reserve(Activity::Query, "queries", ADMISSION_WAIT)?),
+            Self::Stream => {
+                Some(reserve(Activity::Stream, "queries with EMIT CHANGES", SHORT_ADMISSION_WAIT)?)
+            }
             Self::Catalog => None,
         };
-        Ok(Held { permit, memory: vec![session.reserve_memory(bytes, deadline)?], is_idle: false })
+        let memory = vec![session.reserve_memory(bytes, now + ADMISSION_WAIT)?];
+        Ok(Held { permit, memory, is_idle: false })
     }
 }

@@ -265,7 +265,7 @@ impl Query {
             _ => None,
         });
         let used = self.run.idle_bytes() + rows.map(row_bytes).sum::<usize>();
-        session.sending = self.place.clone().filter(|_| self.may_pause()).map(|it| (it, used));
+        session.sending = self.place.clone().map(|it| (it, self.may_pause().then_some(used)));
         let sent = lines.into_iter().try_for_each(|line| session.send_owned(line));
         let sent = sent.and_then(|()| session.flush());
         session.sending = None;
@@ -423,8 +423,8 @@ impl Finished {
             rejected: self.answer.rejected_count,
             state_bytes: self.answer.state_bytes,
         };
-        let place = self.memory.0.clone().filter(|_| self.may_pause);
-        session.sending = place.map(|place| (place, rows.iter().map(row_bytes).sum()));
+        let used = self.may_pause.then(|| rows.iter().map(row_bytes).sum());
+        session.sending = self.memory.0.clone().map(|place| (place, used));
         let lines = rows.into_iter().skip(skipped).map(Line::Row);
         let lines = lines.chain(rejected.into_iter().map(Line::Rejected));
         let lines = lines.chain((!columns.is_empty()).then_some(Line::Columns(columns)));

@@ -39,7 +39,7 @@ use crate::FrontEnd;
 
 /// How long a query or a sample waits for earlier ones to end.
 pub(super) const ADMISSION_WAIT: Duration = Duration::from_secs(20);
-/// The same for an optional check, and for `EMIT CHANGES`, which waits only for a client that has just left.
+/// The same for an optional check, and for the permit of `EMIT CHANGES`, which is free once a client has left.
 pub(super) const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
 pub(super) const SAMPLES_PER_QUERY: usize = 4;
@@ -49,6 +49,8 @@ pub(super) const OWN_TIME_MAX: Duration = Duration::from_millis(1);
 const THROTTLE_REPORTED: Duration = Duration::from_millis(100);
 /// A query is idle once its client has read nothing for this long.
 const IDLE_TIME: Duration = Duration::from_millis(250);
+/// How long a query whose client reads nothing may keep a place for which another query waits.
+const BLOCKING_TIME_MAX: Duration = Duration::from_secs(5);
 /// Lines are sent once they are this long together.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -105,8 +107,8 @@ pub(super) struct Session {
     unsent_bytes: usize,
     /// The place of a query that is about to be repeated, which need not wait for admission again.
     pub(super) kept_place: Option<Arc<QueryPlace>>,
-    /// The place of the query that is sending rows, and the bytes that it uses meanwhile.
-    pub(super) sending: Option<(Arc<QueryPlace>, usize)>,
+    /// The place of the query that is sending rows. If that may become idle, also the bytes that it uses.
+    pub(super) sending: Option<(Arc<QueryPlace>, Option<usize>)>,
     /// The topics that it has read.
     pub(super) topics: Vec<String>,
     /// The secrets that its latest query uses.
@@ -473,12 +475,23 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until the front end can take a chunk. If that takes long, the sending query becomes idle.
+    /// Waits until the front end can take a chunk. If that takes long, the sending query becomes idle. One
+    /// that cannot become idle fails instead of blocking other queries.
     fn room(&self) -> Result<mpsc::Permit<'_, Vec<Line>>, Stop> {
         if let Some((place, used)) = &self.sending {
+            let mut blocked = Duration::ZERO;
             while self.wait(timeout(IDLE_TIME, self.sender.reserve()))?.is_err() {
-                if place.pause(self, *used) {
+                if used.is_some_and(|used| place.pause(self, used)) {
                     break;
+                }
+                blocked = if place.is_awaited() { blocked + IDLE_TIME } else { Duration::ZERO };
+                if blocked >= BLOCKING_TIME_MAX {
+                    return Err(Stop::failed_with(
+                        SqlState::InsufficientResources,
+                        "the query was canceled, because its client had stopped reading while other \
+                         queries were waiting",
+                        "read the rows without long pauses, select fewer rows, or raise memory.bytes",
+                    ));
                 }
             }
         }

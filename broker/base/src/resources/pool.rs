@@ -48,9 +48,16 @@ struct Common {
     unreserved: Semaphore,
     users: Mutex<BTreeMap<String, Weak<Semaphore>>>,
     used: AtomicUsize,
-    /// When each reservation that waits began to wait, in that order.
-    waiting: Mutex<BTreeMap<u64, Instant>>,
+    /// The reservations that wait, in the order in which they began.
+    waiting: Mutex<BTreeMap<u64, Waiter>>,
     rejections: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    since: Instant,
+    /// The address of the semaphore that it waits for.
+    limit: Option<usize>,
 }
 
 /// A part of a pool. Dropping it releases that part.
@@ -132,7 +139,7 @@ impl Pool {
 
     /// How long the oldest of them has waited.
     pub fn longest_wait(&self) -> Duration {
-        self.common.waiting.lock().values().next().map_or(Duration::ZERO, Instant::elapsed)
+        self.common.waiting.lock().values().next().map_or_default(|it| it.since.elapsed())
     }
 
     /// The number of reservations that have missed their deadline, or were not [admitted](Self::admit).
@@ -191,11 +198,11 @@ impl Pool {
             return held;
         }
         let amount = self.counted(amount);
-        let _waiting = Waiting::begin(&self.common.waiting);
+        let waiting = Waiting::begin(&self.common.waiting);
         let [user, unreserved, total] = self.claims(amount);
-        let user = wait_for(user).await;
-        let unreserved = wait_for(unreserved).await;
-        let total = wait_for(total).await;
+        let user = waiting.acquire(user).await;
+        let unreserved = waiting.acquire(unreserved).await;
+        let total = waiting.acquire(total).await;
         self.hold(amount, [user, unreserved, total])
     }
 
@@ -250,6 +257,15 @@ impl Reservation {
         self.amount
     }
 
+    /// Whether another reservation waits at a limit against which this one counts.
+    pub fn is_awaited(&self) -> bool {
+        let waiting = self.pool.common.waiting.lock();
+        let mut limits = self.pool.claims(self.amount).into_iter().flatten();
+        limits.any(|(limit, count)| {
+            count > 0 && waiting.values().any(|it| it.limit == Some(address(limit)))
+        })
+    }
+
     /// Grows to at least `amount`, and waits for that at most until `deadline`.
     pub async fn grow_to(&mut self, amount: usize, deadline: Instant) -> Result<(), Exhausted> {
         let missing = self.pool.counted(amount).saturating_sub(self.amount);
@@ -289,16 +305,22 @@ impl Drop for Reservation {
 
 /// Counts a reservation while it waits.
 struct Waiting<'a> {
-    all: &'a Mutex<BTreeMap<u64, Instant>>,
+    all: &'a Mutex<BTreeMap<u64, Waiter>>,
     number: u64,
 }
 
 impl<'a> Waiting<'a> {
-    fn begin(all: &'a Mutex<BTreeMap<u64, Instant>>) -> Self {
+    fn begin(all: &'a Mutex<BTreeMap<u64, Waiter>>) -> Self {
         let mut waiting = all.lock();
         let number = waiting.last_key_value().map_or(0, |(last, _)| last + 1);
-        waiting.insert(number, Instant::now());
+        waiting.insert(number, Waiter { since: Instant::now(), limit: None });
         Self { all, number }
+    }
+
+    async fn acquire(&self, claim: Option<(&'a Semaphore, usize)>) -> Option<SemaphorePermit<'a>> {
+        let (limit, count) = claim?;
+        self.all.lock().entry(self.number).and_modify(|it| it.limit = Some(address(limit)));
+        Some(limit.acquire_many(count as u32).await.expect("it is never closed"))
     }
 }
 
@@ -308,9 +330,8 @@ impl Drop for Waiting<'_> {
     }
 }
 
-async fn wait_for(claim: Option<(&Semaphore, usize)>) -> Option<SemaphorePermit<'_>> {
-    let (semaphore, count) = claim?;
-    Some(semaphore.acquire_many(count as u32).await.expect("it is never closed"))
+fn address(limit: &Semaphore) -> usize {
+    std::ptr::from_ref(limit).addr()
 }
 
 #[cfg(test)]
@@ -336,6 +357,25 @@ mod tests {
         assert_eq!((pool.used(), pool.has(1)), (10, false));
         drop((ada, bob, admin));
         assert_eq!((pool.used(), pool.has(10)), (0, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reservation_is_awaited_only_at_the_limits_that_it_counts_against() {
+        let pool = pool();
+        let held = [(Some("ada"), 5), (Some("bob"), 3), (None, 1)]
+            .map(|(user, amount)| pool.of(user).try_reserve(amount).unwrap());
+        for (user, expected) in [
+            (Some("ada"), [true, false, false]),
+            (Some("eve"), [true, true, false]),
+            (None, [true, true, true]),
+        ] {
+            let pool = pool.of(user);
+            let mut waiting = Box::pin(pool.acquire(2));
+            assert!(timeout_at(soon(), &mut waiting).await.is_err());
+            assert_eq!(held.each_ref().map(Reservation::is_awaited), expected, "{user:?}");
+            drop(waiting);
+            assert!(!held.iter().any(Reservation::is_awaited));
+        }
     }
 
     #[tokio::test(start_paused = true)]

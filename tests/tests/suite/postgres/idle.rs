@@ -11,7 +11,7 @@ const MIB: f64 = 1_048_576.0;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(idle_cursors_block_only_further_cursors).takes(4, 30);
-    suite.add(smallest_node_runs_a_query_beside_changes_and_cursors).takes(3, 30);
+    suite.add(smallest_node_runs_a_query_beside_changes_and_cursors).takes(14, 10);
 }
 
 fn start(mib: u64) -> Tested<(Broker, Client)> {
@@ -79,25 +79,31 @@ fn idle_cursors_block_only_further_cursors() -> Tested {
 /// Its memory allows a user only one running query.
 fn smallest_node_runs_a_query_beside_changes_and_cursors() -> Tested {
     let (_broker, mut client) = start(512)?;
-    let changes = "CURSOR WITH HOLD FOR SELECT id FROM t WHERE id > 300 EMIT CHANGES";
-    run(&mut client, &format!("DECLARE one {changes}; DECLARE two {changes}"))?;
     open(&mut client, "small", 1_000, "")?;
-    assert_eq!(run(&mut client, "SELECT count(*) FROM t")?, ["300"]);
 
-    // This one is too large to become idle.
+    // This one is too large to become idle. A short wait for it does not cancel it.
     open(&mut client, "large", 30_000, "ORDER BY id")?;
     // If `DECLARE` did not wait too, a later `TRUNCATE` could overtake its query.
     for start in ["", "DECLARE late CURSOR WITH HOLD FOR"] {
         let waiting = format!("SET LOCAL statement_timeout = 600; {start} SELECT count(*) FROM t");
         assert_eq!(code(client.batch_execute(&waiting)), "57014", "{start}");
     }
-    run(&mut client, "INSERT INTO t VALUES (301)")?;
     assert_eq!(run(&mut client, "SELECT relname FROM pg_class WHERE relname = 't'")?, ["t"]);
-    assert!(run(&mut client, "FETCH one")?.is_empty());
-    run(&mut client, "CLOSE large")?;
+    assert_eq!(run(&mut client, "FETCH 20 FROM large")?.len(), 20);
+    assert_eq!(run(&mut client, "SELECT count(*) FROM t")?, ["300"]);
+    assert_eq!(code(client.batch_execute("FETCH ALL FROM large")), "53000");
+
+    let changes = "CURSOR WITH HOLD FOR SELECT id FROM t WHERE id > 300 EMIT CHANGES";
+    run(&mut client, &format!("DECLARE one {changes}; DECLARE two {changes}"))?;
+    assert_eq!(run(&mut client, "SELECT count(*) FROM t")?, ["300"]);
+
+    // Such a cursor does not hold up the changes either.
+    open(&mut client, "again", 30_000, "ORDER BY id")?;
+    run(&mut client, "INSERT INTO t VALUES (301)")?;
     for fetch in ["FETCH one", "FETCH two"] {
         assert_eq!(until(fetch, || Ok(run(&mut client, fetch)?.pop()))?, "301 301 f");
     }
+    assert_eq!(code(client.batch_execute("FETCH ALL FROM again")), "53000");
     assert_eq!(run(&mut client, "FETCH ALL FROM small")?.len(), 299);
     Ok(())
 }
