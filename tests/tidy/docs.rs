@@ -27,8 +27,9 @@ const HISTORY_ENTRIES: [&str; 5] = [
 
 /// The pages that released builds name in their messages and packages, each with a heading or without one.
 /// Those builds keep running, so never remove a line.
-const RELEASED_REFERENCES: [(&str, &str); 10] = [
+const RELEASED_REFERENCES: [(&str, &str); 12] = [
     ("docs/operate/backup.md", ""),
+    ("docs/operate/cluster.md", "Cancel a move"),
     ("docs/operate/install.md", ""),
     ("docs/operate/kubernetes.md", ""),
     ("docs/operate/oauth.md", ""),
@@ -38,6 +39,7 @@ const RELEASED_REFERENCES: [(&str, &str); 10] = [
     ("docs/operate/troubleshooting.md", "Damaged records"),
     ("docs/reference/sql-functions.md", ""),
     ("docs/reference/sql.md", ""),
+    ("docs/reference/sql/unnest.md", ""),
 ];
 
 fn pages() -> Vec<Source> {
