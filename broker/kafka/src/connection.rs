@@ -161,7 +161,7 @@ pub enum CloseCause {
     #[error("a request was received too slowly")]
     Slow,
     /// A Produce with acks 0 failed. Closing the connection is the only way to signal that.
-    #[error("produce without acknowledgment failed: {0}")]
+    #[error("produce without acknowledgement failed: {0}")]
     Unacknowledged(String),
     /// The client failed to log in, or its user was changed.
     #[error("{0}")]

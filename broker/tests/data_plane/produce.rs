@@ -1,4 +1,4 @@
-//! Produce: acknowledgments, order, rejections.
+//! Produce: acknowledgements, order, rejections.
 
 use bytes::Bytes;
 use vltava_kit::requests::topic_name;
@@ -74,7 +74,7 @@ fn pipelined_batches_get_dense_offsets_in_order() {
 }
 
 #[test]
-fn without_acknowledgment_there_is_no_response_and_an_error_closes() {
+fn without_acknowledgement_there_is_no_response_and_an_error_closes() {
     let node = TestNode::start();
     node.create("t", 1, &[]);
     let mut client = node.connect();

@@ -62,7 +62,7 @@ impl Session {
         }
     }
 
-    /// Passes on a line of a statement that may go on waiting for a long time.
+    /// Passes on a line of a statement that may continue to wait for a long time.
     async fn report_at_once(&mut self, line: Option<Line>) -> Result<(), Stop> {
         let is_warning = matches!(line, Some(Line::Warning(_)));
         self.report(line)?;

@@ -467,7 +467,7 @@ fn acks_0_gets_no_response(broker: &Broker) -> Tested {
     // There is no acknowledgement, so the records may still be in transit.
     let end = Instant::now() + raw::RESPONSE_DEADLINE;
     while requests::list_offsets(&mut client, 7, &topic, -1)?.offset < 6 {
-        assert!(Instant::now() < end, "records without acknowledgment never became visible");
+        assert!(Instant::now() < end, "records without acknowledgement never became visible");
     }
     Ok(())
 }

@@ -16,8 +16,8 @@ import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 
 /**
  * A Flink job that copies records exactly once: BOOTSTRAP SOURCE TARGET INSTANCE. The environment variable
- * COPIER_STATE names the directory of its checkpoints. A new process goes on from the newest one, and commits the
- * transactions that it contains.
+ * COPIER_STATE names the directory of its checkpoints. A new process continues from the newest one, and commits
+ * the transactions that it contains.
  */
 public final class FlinkCopier {
     public static void main(String[] arguments) throws Exception {
