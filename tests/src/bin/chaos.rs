@@ -12,8 +12,9 @@
 //! chaos --disasters              more faults than replication tolerates, and an operator who follows advice
 //! ```
 //!
-//! If `VLTAVA_TEST_FIRST_BINARY` names a binary of release 1.0, `--upgrade` goes from that to this build or
-//! to `--binary`. Otherwise it goes from this build to a version that only the tests support.
+//! If `VLTAVA_TEST_SECOND_BINARY` names a binary of release 1.1, or else `VLTAVA_TEST_FIRST_BINARY` one of 1.0,
+//! `--upgrade` goes from that to this build or to `--binary`. Otherwise it goes from this build to a version
+//! that only the tests support.
 //!
 //! Each round has a new cluster and the next seed. It grows to five nodes and back: from one node with an odd
 //! seed, and with an even one from three, whose links are also cut.
@@ -90,8 +91,10 @@ fn run(arguments: &Arguments) -> Tested {
     let own = std::env::current_exe()?;
     let own = own.to_str().ok_or("paths are UTF-8 here")?;
     let binaries = match &arguments.binary {
-        Some(_) if arguments.upgrade && Release::First.real_binary().is_none() => {
-            return Err("an upgrade to `--binary` needs VLTAVA_TEST_FIRST_BINARY".into());
+        Some(_) if arguments.upgrade && Release::newest_real().is_none() => {
+            return Err(
+                "an upgrade to `--binary` needs the real binary of an earlier release".into()
+            );
         }
         Some(vltava) => Binaries { vltava, pipelines: None },
         None => Binaries { vltava: own, pipelines: Some(own) },
@@ -109,7 +112,7 @@ fn run(arguments: &Arguments) -> Tested {
             [] => plan(seed, arguments.steps),
             patterns => Schedule::matching(seed, patterns)?,
         };
-        if arguments.binary.is_some() || schedule.release == Release::First {
+        if arguments.binary.is_some() || schedule.release != Release::Current {
             println!("no disk stalls in this round: only the tests' own build has that fault");
             schedule.steps.retain(|step| !matches!(step, Step::StallDisk(_)));
         }

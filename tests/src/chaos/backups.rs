@@ -166,7 +166,9 @@ pub(super) fn take_point(site: &Site) -> Tested<Point> {
 
 /// Checks that no point is damaged, and returns all. No node may run, or points could expire meanwhile.
 pub(super) fn verify(site: &Site, url: &str) -> Tested<Vec<Point>> {
-    let output = site.run(&format!("backup verify --json --from {url}"))?;
+    // The cluster gets its key only after an upgrade.
+    let unencrypted = if site.old_binary.is_some() { " --accept-unencrypted" } else { "" };
+    let output = site.run(&format!("backup verify --json --from {url}{unencrypted}"))?;
     let Verified { points } = serde_json::from_str(&output)?;
     let complete = points.iter().filter(|point| point.complete).count();
     println!("        restore points: {}, complete: {complete}", points.len());

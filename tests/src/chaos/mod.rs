@@ -167,6 +167,7 @@ impl Round<'_> {
     }
 
     fn use_new_features(&mut self) -> Tested {
+        self.site.use_new_features()?;
         self.nodes.use_new_features()?;
         self.nodes.await_in_sync()?;
         self.watchdog.stop()?;

@@ -68,14 +68,14 @@ impl Nodes {
         let old = schedule.release;
         let (cluster, proxy) = form(binary, layout, |it, node| {
             let options = with_pipelines(site, options(site, it, node));
-            if old == Release::First { old.options(options) } else { options }
+            if old == Release::Current { options } else { old.options(options) }
         })?;
         Ok(Self {
             binary: binary.to_owned(),
             site: Arc::clone(site),
             layout,
             old,
-            new: if old == Release::First { Release::Current } else { Release::Next },
+            new: if old == Release::Current { Release::Next } else { Release::Current },
             cluster,
             proxy,
             members: (1..=layout.founders()).collect(),
@@ -298,11 +298,17 @@ impl Nodes {
         self.new.restart(self.cluster.node(node))
     }
 
-    /// Restarts the nodes of a finalized cluster with the settings that release 1.0 lacks.
+    /// Restarts the nodes of a finalized cluster with the settings that the older release lacks.
     pub(super) fn use_new_features(&mut self) -> Tested {
-        self.site.use_new_features();
+        let site = &self.site;
+        let is_from_first = self.old == Release::First;
         for node in &self.members {
-            self.cluster.node(*node).next_options(|it| with_new_features(&self.site, it, *node));
+            self.cluster.node(*node).next_options(|it| {
+                with_version_7(
+                    site,
+                    if is_from_first { with_version_6(site, it, *node) } else { it },
+                )
+            });
         }
         self.restart_one_by_one()
     }
@@ -437,7 +443,7 @@ fn with_pipelines(site: &Site, options: BrokerOptions) -> BrokerOptions {
 fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let addresses = &site.addresses[node - 1];
     let options = site.secure(options, addresses).argument("--http").argument(&addresses.http);
-    let options = with_new_features(site, site.webhook.configure(options), node);
+    let options = with_version_7(site, with_version_6(site, site.webhook.configure(options), node));
     let options = site.stalls.attach(options, node);
     let options = options.set("num.partitions", &PARTITIONS.to_string());
     let options = options.set("connections.max.reauth.ms", &LOGIN_LIFETIME.as_millis().to_string());
@@ -445,7 +451,7 @@ fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
 }
 
 /// Adds the settings that release 1.0 lacks, if the round uses them.
-fn with_new_features(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
+fn with_version_6(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let Some(store) = site.store() else { return options };
     let mut options = streams_group::configure(store.configure(options));
     options = options.argument("--postgres").argument(&site.addresses[node - 1].postgres);
@@ -455,4 +461,12 @@ fn with_new_features(site: &Site, options: BrokerOptions, node: usize) -> Broker
         options = options.set("store.cache.bytes", &SMALL_CACHE_BYTES.to_string());
     }
     site.memory.limit(options, node, if is_small { SMALL_MEMORY_BYTES } else { LARGE_MEMORY_BYTES })
+}
+
+/// Adds the settings that release 1.1 lacks, if the round uses them.
+fn with_version_7(site: &Site, options: BrokerOptions) -> BrokerOptions {
+    match site.store() {
+        Some(store) if site.has_version_7() => store.encrypt(options),
+        _ => options,
+    }
 }

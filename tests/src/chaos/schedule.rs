@@ -161,7 +161,8 @@ pub enum Step {
     RejectedRollBack {
         node: usize,
     },
-    /// The nodes restart with the settings that release 1.0 lacks, and the workloads that need them start.
+    /// The cluster gets dialect 3, and the nodes restart with the settings that the older release lacks. The
+    /// workloads that need these start, and the others continue.
     UseNewFeatures,
     /// The store is gone for a while.
     StoreOutage {
@@ -214,9 +215,9 @@ impl Schedule {
     }
 
     /// Upgrades three nodes, kills them, rolls them back, upgrades them again, and finalizes. Draws `count`
-    /// other steps in between. The nodes begin with release 1.0 if the environment names its real binary.
+    /// other steps in between. The nodes begin with a real release if the environment names its binary.
     pub fn upgrade(seed: u64, count: usize) -> Self {
-        let release = Release::First.real_binary().map_or(Release::Current, |_| Release::First);
+        let release = Release::newest_real().unwrap_or(Release::Current);
         let mut planner = Planner::new(seed, Layout::FromThree);
         let mut fixed = planner.for_each_node(|node| Step::Upgrade { node });
         fixed.push(Step::Fault(Fault::KillAll));
@@ -224,7 +225,7 @@ impl Schedule {
         fixed.extend(planner.for_each_node(|node| Step::Upgrade { node }));
         fixed.push(Step::Command(Command::Finalize, planner.fault()));
         fixed.push(Step::RejectedRollBack { node: planner.node() });
-        fixed.extend((release == Release::First).then_some(Step::UseNewFeatures));
+        fixed.extend((release != Release::Current).then_some(Step::UseNewFeatures));
         for (stage, step) in fixed.iter().enumerate() {
             planner.steps.push(*step);
             let until = |stage| count * stage / fixed.len();

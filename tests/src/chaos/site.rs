@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU16, AtomicU32, Ordering};
 use std::time::Duration;
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -15,6 +15,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, FindCoordinatorRequest};
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 use tempfile::TempDir;
+use vltava_metadata::ClusterVersion;
 use vltava_security::setup::Setup;
 
 use super::Binaries;
@@ -25,7 +26,9 @@ use super::store::Store;
 use super::webhook::Webhook;
 use crate::harness::broker::Addresses;
 use crate::harness::timeline::{Span, Timeline};
-use crate::harness::{BrokerOptions, RawClient, Release, Tested, paths, process, requests};
+use crate::harness::{
+    BrokerOptions, RawClient, Release, Tested, eventually, paths, process, requests,
+};
 
 /// The partitions of a new topic.
 pub(super) const PARTITIONS: i32 = crate::numbers::audit::PARTITIONS;
@@ -45,11 +48,12 @@ pub(super) struct Site {
     /// Has the command line of `vltava`.
     pub binary: String,
     /// The same of the release that is upgraded, if that is a real one.
-    old_binary: Option<PathBuf>,
+    pub old_binary: Option<PathBuf>,
     keys: TempDir,
     /// Whether the nodes run the pipelines of [`numbers`](crate::numbers).
     pub has_rust_pipelines: bool,
-    has_new_features: AtomicBool,
+    /// The cluster version whose features the round uses.
+    version: AtomicU16,
     /// The client settings of the first user.
     pub admin_settings: PathBuf,
     /// By node id, from 1, including nodes that have not joined yet or were removed.
@@ -113,14 +117,14 @@ impl Site {
         let addresses = (0..schedule.node_id_max()).map(|_| Addresses::choose());
         let mut serve = process::isolated(binaries.vltava);
         let help = process::succeed(serve.args(["serve", "--help"]), b"", COMMAND_DEADLINE)?;
-        let has_new_features = release != Release::First && help.stdout.contains("--postgres");
-        if is_tiered && !has_new_features {
+        let served = if help.stdout.contains("--postgres") { release } else { Release::First };
+        if is_tiered && served == Release::First {
             return Err("release 1.0 has no tiered storage".into());
         }
         let old_binary = release.real_binary();
         let has_rust_pipelines = binaries.pipelines.is_some();
         if has_rust_pipelines && old_binary.is_some() && release.real_pipelines().is_none() {
-            return Err("cannot find `vltava-pipelines` next to the binary of release 1.0".into());
+            return Err("cannot find `vltava-pipelines` next to the older release".into());
         }
         let has_stalls = schedule.steps.iter().any(|step| matches!(step, Step::StallDisk(_)));
         Ok(Self {
@@ -128,7 +132,7 @@ impl Site {
             old_binary,
             keys,
             has_rust_pipelines,
-            has_new_features: has_new_features.into(),
+            version: served.version().into(),
             admin_settings,
             addresses: addresses.collect::<Tested<_>>()?,
             webhook: Webhook::start()?,
@@ -140,22 +144,30 @@ impl Site {
     }
 
     /// Whether the round uses what release 1.0 lacks, such as backups and the PostgreSQL port.
-    pub(super) fn has_new_features(&self) -> bool {
-        self.has_new_features.load(Ordering::SeqCst)
+    pub(super) fn has_version_6(&self) -> bool {
+        self.version.load(Ordering::SeqCst) >= ClusterVersion::V6.0
     }
 
-    pub(super) fn use_new_features(&self) {
-        self.has_new_features.store(true, Ordering::SeqCst);
+    /// Whether the round uses what release 1.1 lacks, such as the encryption of the store.
+    pub(super) fn has_version_7(&self) -> bool {
+        self.version.load(Ordering::SeqCst) >= ClusterVersion::V7.0
+    }
+
+    /// Lets a finalized cluster use all features of this build, and selects dialect 3.
+    pub(super) fn use_new_features(&self) -> Tested {
+        self.version.store(Release::Current.version(), Ordering::SeqCst);
+        self.run("config alter cluster --set sql.dialect=3")?;
+        eventually("the cluster has dialect 3", || self.has_third_dialect())
     }
 
     /// The store of the backups, if the round has them.
     pub(super) fn store(&self) -> Option<&Store> {
-        self.has_new_features().then_some(&self.store)
+        self.has_version_6().then_some(&self.store)
     }
 
     /// The binary for commands. The operator keeps that of the old release until the upgrade is complete.
     fn vltava(&self) -> &Path {
-        let old = self.old_binary.as_deref().filter(|_| !self.has_new_features());
+        let old = self.old_binary.as_deref().filter(|_| !self.has_version_7());
         old.unwrap_or(Path::new(&self.binary))
     }
 
@@ -258,7 +270,7 @@ impl Site {
     /// but its setting shows that only after finalizing. Node 1 must run.
     pub(super) fn has_third_dialect(&self) -> Tested<bool> {
         let dialect = describe(&self.addresses[0].plain, BROKER_RESOURCE, "1", "sql.dialect")?;
-        Ok(self.has_new_features() && dialect.is_some_and(|it| it == "3"))
+        Ok(self.has_version_7() && dialect.is_some_and(|it| it == "3"))
     }
 
     /// The result of ListOffsets.

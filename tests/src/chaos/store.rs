@@ -81,14 +81,18 @@ impl Store {
     pub(super) fn configure(&self, options: BrokerOptions) -> BrokerOptions {
         let mut options =
             options.set("store.url", &self.url()).set("store.restore.urls", &self.root);
-        if let Place::Bucket(_, proxy, keys) = &self.place {
-            options = options
-                .set("store.endpoint", &proxy.endpoint)
-                .set("store.key.file", &key_file(keys));
+        if let Place::Bucket(_, proxy, _) = &self.place {
+            options = options.set("store.endpoint", &proxy.endpoint);
             options =
                 CREDENTIALS.iter().fold(options, |it, (name, value)| it.environment(name, value));
         }
         SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
+    }
+
+    /// Gives a node the key of a bucket.
+    pub(super) fn encrypt(&self, options: BrokerOptions) -> BrokerOptions {
+        let Place::Bucket(_, _, keys) = &self.place else { return options };
+        options.set("store.key.file", &key_file(keys))
     }
 
     /// Makes a bucket accept writes without a response, until the next outage. That leaves unused objects.

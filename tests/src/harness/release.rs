@@ -51,6 +51,11 @@ impl Release {
         std::env::var_os(variable).map(PathBuf::from)
     }
 
+    /// The newest earlier release whose real binary the environment names.
+    pub fn newest_real() -> Option<Self> {
+        [Self::Second, Self::First].into_iter().find(|release| release.real_binary().is_some())
+    }
+
     /// The release's own build of [`embedded`](crate::embedded), if it is next to its real binary.
     pub fn real_pipelines(self) -> Option<PathBuf> {
         Some(self.real_binary()?.with_file_name("vltava-pipelines")).filter(|path| path.exists())

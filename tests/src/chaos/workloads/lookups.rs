@@ -234,9 +234,9 @@ impl<'a> Session<'a> {
         let keys = 0..self.history.lock().model.keys().end;
         // The transaction of a killed node can hide the user's commits for as long as a stall. Once each
         // node has such a commit, all reads that wait for them would fail.
-        self.client.batch_execute("SET vltava.max_staleness = 'any'")?;
+        self.change_setting("SET vltava.max_staleness = 'any'")?;
         let (lookup, scan) = (self.read(Some(keys))?, self.read(None)?);
-        self.client.batch_execute("RESET vltava.max_staleness")?;
+        self.change_setting("RESET vltava.max_staleness")?;
         if lookup.is_held_back || scan.is_held_back {
             return Ok(true);
         }
@@ -247,6 +247,14 @@ impl<'a> Session<'a> {
             errors.note(format!("lookup {:?}, scan {:?}, {model:?}", lookup.rows, scan.rows));
         }
         Ok(is_equal)
+    }
+
+    /// Runs `SET` or `RESET`. A node of release 1.1 may not know the setting.
+    fn change_setting(&mut self, statement: &str) -> Attempt {
+        match self.client.batch_execute(statement) {
+            Err(error) if error.code() == Some(&SqlState::UNDEFINED_OBJECT) => Ok(()),
+            outcome => outcome,
+        }
     }
 
     /// Commits random changes, sometimes after a rollback, and looks them up.

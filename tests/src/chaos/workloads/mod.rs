@@ -160,7 +160,7 @@ impl Workloads {
             let name = kind.name;
             if !site.has_rust_pipelines && kind.prefixes == pipeline::PREFIXES {
                 println!("        {name} is omitted: the nodes have no pipelines in Rust");
-            } else if !site.has_new_features() && NEW_KINDS.contains(&name) {
+            } else if !site.has_version_6() && NEW_KINDS.contains(&name) {
                 println!("        {name} is omitted until the cluster has version 6");
             } else if [views::NAME, updates::NAME].contains(&name) && !site.has_third_dialect()? {
                 println!("        {name} is omitted: the cluster does not have dialect 3");

@@ -30,7 +30,7 @@ const TINY_QUOTAS: &str = "consumer_byte_rate=1 producer_byte_rate=1";
 /// 1.0 cannot do.
 fn sums(site: &Site, number: u32) -> String {
     let emit = ["WITH (emit = 'latest')", "WITH (emit = 'final')"][number as usize % 2];
-    let options = if site.has_new_features() { emit } else { "" };
+    let options = if site.has_version_6() { emit } else { "" };
     format!(
         "CREATE OR REPLACE PIPELINE sql_sum REBUILD {options} AS INSERT INTO sql_sums \
          SELECT part, count(*) AS count, sum(number) AS sum FROM sql WHERE number > -1 - {number} \
@@ -76,7 +76,7 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
         copies,
         sums,
         rebuilds: AtomicU32::new(0),
-        has_quotas: site.has_new_features(),
+        has_quotas: site.has_version_6(),
         texts,
     }))
 }
