@@ -1,6 +1,7 @@
-//! Upgrades from release 1.0 to this build and to the version that only the tests' binary supports, and back.
+//! Upgrades from the earlier releases to this build and to the version that only the tests' binary supports,
+//! and back.
 //!
-//! The tests' binary acts as release 1.0, unless the environment names a real one:
+//! The tests' binary acts as an earlier release, unless the environment names a real one:
 //!
 //! ```text
 //! VLTAVA_TEST_FIRST_BINARY=/path/to/vltava cargo test --workspace --test system cluster::upgrade
@@ -29,6 +30,8 @@ use crate::suite::statements::{create_topic, records, write_to_all};
 use crate::suite::{BINARY, vltava};
 
 mod statements;
+mod steps;
+mod store;
 
 /// Only [`Release::Next`] has them.
 const NEW_SETTINGS: [&str; 2] = ["internal.next.max.message.bytes=900000", "compression.type=none"];
@@ -45,12 +48,17 @@ pub(super) fn add_under_load(suite: &mut Suite) {
             .extended_if(old == Release::First)
             .takes(15, 50);
     }
-    // Without a real binary, it would compare this build with itself.
-    if Release::First.real_binary().is_some() {
-        suite
-            .add(statements::every_kind_of_statement_continues_with_its_state)
-            .exclusive()
-            .extended();
+    // Without a real binary, these would compare this build with itself.
+    for (case, old) in
+        [("from_the_first_release", Release::First), ("from_the_second_release", Release::Second)]
+    {
+        if old.real_binary().is_some() {
+            let test = statements::every_kind_of_statement_continues_with_its_state;
+            suite.add_case(test, case, move |test| test(old)).exclusive().extended();
+        }
+    }
+    if Release::Second.real_binary().is_some() {
+        suite.add(store::backups_and_tiered_topics_stay_readable).extended().takes(90, 50);
     }
 }
 

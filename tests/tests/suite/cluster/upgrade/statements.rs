@@ -1,6 +1,7 @@
 //! Runs the pipelines of `statements.sql` on a cluster that is upgraded, rolled back, upgraded again and
 //! finalized. They get new records after each step, so each release continues the state of the other one.
-//! Their results must equal those of a node of release 1.0 that is never restarted.
+//! Their results must equal those of a node of the older release that is never restarted. An upgrade from
+//! release 1.1 also has the pipelines of `dialect_2.sql`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +12,9 @@ use vltava_tests::harness::batch::{self, RawRecord};
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{Cluster, RawBatch, RawClient, Release, Tested, paths, requests};
 
+use super::steps::{STEPS, Step};
 use super::{NODES, expect};
 use crate::suite::BINARY;
-use crate::suite::statements::cluster::bring_back;
 
 const PARTITIONS: i32 = 2;
 /// Keys with the partitions that Kafka's default partitioner gives them.
@@ -22,30 +23,6 @@ const KEYS: [(&str, i32); 6] = [("a", 0), ("b", 0), ("c", 0), ("d", 1), ("g", 1)
 const START_MS: i64 = 1_767_225_600_000;
 const HOUR_MS: i64 = 3_600_000;
 const MINUTE_MS: i64 = 60_000;
-
-#[derive(Clone, Copy, Debug)]
-enum Step {
-    Upgrade(usize),
-    /// The node is killed first.
-    RollBack(usize),
-    KillAll,
-    Finalize,
-}
-
-const STEPS: [Step; 12] = [
-    Step::Upgrade(1),
-    Step::Upgrade(2),
-    Step::Upgrade(3),
-    Step::KillAll,
-    Step::RollBack(2),
-    Step::RollBack(1),
-    Step::RollBack(3),
-    Step::Upgrade(3),
-    Step::Upgrade(2),
-    Step::Upgrade(1),
-    Step::Finalize,
-    Step::KillAll,
-];
 
 /// A record of an input. A null value is a tombstone.
 struct Input {
@@ -58,11 +35,14 @@ struct Input {
 /// The keys and values of a topic, in order.
 type Rows = Vec<(String, String)>;
 
-pub(super) fn every_kind_of_statement_continues_with_its_state() -> Tested {
-    let path = paths::tests_crate().join("tests/suite/cluster/upgrade/statements.sql");
-    let file = std::fs::read_to_string(path)?;
+pub(super) fn every_kind_of_statement_continues_with_its_state(old: Release) -> Tested {
+    let dir = paths::tests_crate().join("tests/suite/cluster/upgrade");
+    let mut file = std::fs::read_to_string(dir.join("statements.sql"))?;
+    if old != Release::First {
+        file += &std::fs::read_to_string(dir.join("dialect_2.sql"))?;
+    }
     let statements: Vec<_> = file.split_terminator(";\n").map(str::trim).collect();
-    let (reference, mut cluster) = (start(1, &statements)?, start(NODES, &statements)?);
+    let (reference, mut cluster) = (start(old, 1, &statements)?, start(old, NODES, &statements)?);
     let names = statements.iter().map(|text| {
         let words = text.split_once("CREATE PIPELINE ").map_or("", |(_, rest)| rest);
         words.split_whitespace().next().unwrap_or_default()
@@ -73,7 +53,7 @@ pub(super) fn every_kind_of_statement_continues_with_its_state() -> Tested {
     for (round, step) in (0..).zip([None].into_iter().chain(STEPS.map(Some))) {
         let inputs = inputs(round);
         write(&reference, &inputs)?;
-        step.map_or(Ok(()), |step| apply(&mut cluster, step))?;
+        step.map_or(Ok(()), |step| step.apply(&mut cluster, old))?;
         write(&cluster, &inputs)?;
         if matches!(step, Some(Step::Upgrade(3))) {
             assert!(unchanged.is_empty(), "no new results before round {round}: {unchanged:?}");
@@ -93,9 +73,9 @@ pub(super) fn every_kind_of_statement_continues_with_its_state() -> Tested {
     Ok(())
 }
 
-fn start(nodes: usize, statements: &[&str]) -> Tested<Cluster> {
+fn start(old: Release, nodes: usize, statements: &[&str]) -> Tested<Cluster> {
     let cluster = Cluster::start_with(BINARY, nodes, |options, _| {
-        Release::First.options(options).set("log.retention.ms", "-1")
+        old.options(options).set("log.retention.ms", "-1")
     })?;
     let create = format!("topic create events replies people places --partitions {PARTITIONS}");
     expect(&cluster.bootstrap(), &create, "")?;
@@ -109,27 +89,6 @@ fn start(nodes: usize, statements: &[&str]) -> Tested<Cluster> {
     let sql = Sql::at(cluster.brokers()[0].admin());
     statements.iter().try_for_each(|text| sql.run(text).map(drop))?;
     Ok(cluster)
-}
-
-fn apply(cluster: &mut Cluster, step: Step) -> Tested {
-    match step {
-        Step::Upgrade(node) => {
-            assert!(cluster.node(node).terminate()?.success());
-            cluster.node(node).next_options(|options| Release::Current.options(options));
-            bring_back(cluster, node)?;
-        }
-        Step::RollBack(node) => {
-            cluster.node(node).next_options(|options| Release::First.options(options));
-            bring_back(cluster, node)?;
-        }
-        Step::KillAll => {
-            (1..=NODES).try_for_each(|node| cluster.node(node).kill9())?;
-            cluster.restart(&[1, 2, 3])?;
-        }
-        Step::Finalize => expect(&cluster.bootstrap(), "cluster finalize", "from 5 to 7")?,
-    }
-    // Only a node that leads changelogs runs tasks.
-    cluster.await_that(|it| expect(&it.bootstrap(), "cluster balance", "").map(Some))
 }
 
 /// The records of a round. In each partition, one key has no events for three rounds.
