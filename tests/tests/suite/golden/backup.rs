@@ -14,40 +14,45 @@ use serde_json::Value;
 use tempfile::TempDir;
 use vltava_tests::harness::{Release, Suite, Tested, now_ms, paths, requests};
 
-use super::site::{Machine, Site, store_in};
+use super::site::{Machine, Site, add_store_key, store_in};
 use super::{
     Archive, Clients, MOVING, STOPPED, STORES, TAR, check, complete_streams, compress,
-    coordinators, listing, logs, root, second_half, unpack,
+    compress_files, coordinators, listing, logs, root, second_half, unpack, unpack_files,
 };
 use crate::suite::BINARY;
 use crate::suite::backup::{Cli, OFFSETS_SKIPPED, point_id, with_store};
 use crate::suite::tiering::topic::{EARLIEST_LOCAL, Topic};
 
-/// The releases whose clusters are backed up. The first has the pipelines of dialect 1, and the second has
-/// the state that needs cluster version 6.
-const RELEASES: [&str; 2] = ["1.0", "1.1"];
-/// The first cluster version with backups.
-const FIRST_VERSION: u16 = 6;
+/// The releases whose clusters are backed up, each with the first cluster version that can do that. Each has
+/// the pipelines of another dialect.
+const RELEASES: [(&str, u16); 3] = [("1.0", 6), ("1.1", 6), ("1.2", 7)];
+/// The first cluster version that can encrypt its store.
+const FIRST_ENCRYPTED_VERSION: u16 = 7;
 /// A tiered topic, which gets this many records before each point. The last three of them are local.
 const TIERED: &str = "tiered";
 const TIERED_RECORDS: i64 = 30;
 
 pub(super) fn add(suite: &mut Suite) {
     for (case, release, archive, nodes) in [
-        ("three_nodes_to_one", RELEASES[0], MOVING, 1),
-        ("one_node_to_three", RELEASES[0], STOPPED, 3),
-        ("one_node_to_three_with_dialect_2", RELEASES[1], STOPPED, 3),
+        ("three_nodes_to_one", "1.0", MOVING, 1),
+        ("one_node_to_three", "1.0", STOPPED, 3),
+        ("one_node_to_three_with_dialect_2", "1.1", STOPPED, 3),
     ] {
         let test =
             suite.add_case(cluster_is_restored, case, move |test| test(release, archive, nodes));
         test.needs(TAR).extended_if(case == "one_node_to_three").takes(25, 80);
     }
-    for version in FIRST_VERSION..=Release::Current.version() {
-        for release in RELEASES {
+    for (release, first_version) in RELEASES {
+        for version in first_version..=Release::Current.version() {
             let case = format!("version_{version}_from_{release}");
             let test = suite.add_case(store_is_restored, &case, move |test| test(version, release));
-            test.needs(TAR).takes(10, 80);
+            // The standard tier has the newest backup of each release.
+            test.needs(TAR).extended_if(version < Release::Current.version()).takes(10, 80);
         }
+    }
+    for version in FIRST_ENCRYPTED_VERSION..=Release::Current.version() {
+        let case = format!("version_{version}");
+        suite.add_case(store_with_a_key_is_restored, &case, move |test| test(version)).needs(TAR);
     }
 }
 
@@ -58,14 +63,46 @@ fn cluster_is_restored(release: &str, archive: Archive, nodes: usize) -> Tested 
 
 fn store_is_restored(version: u16, release: &str) -> Tested {
     let path = root().join(STORES).join(format!("{version}-from-{release}.tar.zst"));
-    let is_newest = version == Release::Current.version();
-    if is_newest && !path.exists() && std::env::var_os("VLTAVA_BLESS").is_some() {
+    if is_to_be_recorded(version, &path) {
         let (dir, clients) = back_up(release, MOVING)?;
         std::fs::create_dir_all(root().join(STORES))?;
         std::fs::write(&path, compress(&store_in(dir.path())?, &clients)?)?;
     }
     let (store, clients) = unpack(&path)?;
     check_store(release, store.path(), &clients, 1)
+}
+
+/// Encrypted objects cannot be compressed, so this backup has only a tiered topic.
+fn store_with_a_key_is_restored(version: u16) -> Tested {
+    let path = root().join(STORES).join(format!("{version}-encrypted.tar.zst"));
+    let ends = [TIERED_RECORDS, 2 * TIERED_RECORDS];
+    if is_to_be_recorded(version, &path) {
+        let dir = paths::fresh("golden")?;
+        add_store_key(dir.path())?;
+        let store = store_in(dir.path())?;
+        let (site, cli) = start(dir.path(), 1, &store.display().to_string(), now_ms())?;
+        let tiered = Topic::create(&cli, TIERED, 1)?;
+        for end in ends {
+            extend_tiers(tiered, end)?;
+            cli.back_up()?;
+        }
+        drop(site);
+        std::fs::write(&path, compress_files(&store)?)?;
+    }
+    let store = unpack_files(&path)?;
+    let url = store.path().display().to_string();
+    let dir = paths::fresh("restored")?;
+    let key_file = add_store_key(dir.path())?;
+    let verify = format!("backup verify --from URL --remote --key-file {}", key_file.display());
+    let verified = Cli { bootstrap: String::new(), url: url.clone() }.json(&verify)?;
+    assert_eq!(verified["needed_keys"].as_array().map(Vec::len), Some(1), "{verified}");
+    let (_site, cli) = restore(dir.path(), 1, &url, &verified["points"][1])?;
+    check_tiers(&cli, ends[1])
+}
+
+fn is_to_be_recorded(version: u16, archive: &Path) -> bool {
+    let is_newest = version == Release::Current.version();
+    is_newest && !archive.exists() && std::env::var_os("VLTAVA_BLESS").is_some()
 }
 
 /// Unpacks an archive, and adds two points to its store: the bases before the second half of the work, and an

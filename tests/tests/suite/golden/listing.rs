@@ -17,7 +17,7 @@ use super::coordinators::GROUPS;
 use super::pipelines::PIPELINES;
 use super::site::Site;
 use super::version_6::{self, INDEXED, OFFLOADED, STREAM};
-use super::{check, retry};
+use super::{check, retry, version_7};
 
 const LOGS: [&str; 8] =
     ["cached", "codecs", "compacted", "jobs", "ledger", "moved", "posted", "trimmed"];
@@ -74,7 +74,7 @@ fn list(site: &Site) -> Tested<String> {
         lines.extend(results(site, topic, TABLES.contains(&topic))?);
     }
     let mut pipelines = PIPELINES.map(|(name, ..)| name).to_vec();
-    if version_6::is_present(&mut client)? {
+    if has_topic(site, INDEXED)? {
         lines.extend(settings(&mut client, &[INDEXED, OFFLOADED])?);
         lines.extend(version_6::list_group(site)?);
         lines.extend(results(site, OFFLOADED, false)?);
@@ -83,11 +83,26 @@ fn list(site: &Site) -> Tested<String> {
             pipelines.push(name);
         }
     }
+    if has_topic(site, version_7::ITEMS)? {
+        lines.extend(settings(&mut client, &version_7::CONFIGURED)?);
+        for name in version_7::TABLES {
+            lines.extend(results(site, name, true)?);
+        }
+        lines.extend(results(site, version_7::STREAM, false)?);
+        pipelines.push(version_7::STREAM);
+    }
     for name in pipelines {
         let failed = records(site, &format!("{name}.errors"))?;
         lines.extend(failed.iter().map(|(_, key, value)| format!("{name}.errors: {key} {value}")));
     }
     Ok(lines.join("\n") + "\n")
+}
+
+/// Whether the cluster has a topic, and so the state of a cluster version. If it has lost that topic, its
+/// listing lacks those lines.
+pub(super) fn has_topic(site: &Site, name: &str) -> Tested<bool> {
+    let request = requests::metadata_request(&[name]);
+    Ok(!RawClient::connect(&site.bootstrap)?.call(12, &request)?.topics[0].partitions.is_empty())
 }
 
 /// The records of a topic without their offsets, or only the current rows of a table.

@@ -8,6 +8,8 @@
 //!                           continued.txt     what they saw after the second half of the work
 //! ```
 //!
+//! Since release 1.2, the archives with one node have an encrypted store.
+//!
 //! Both listings are from a node that was never restarted, so they do not depend on the code under test.
 //! **The files of a release are never made again**: if a test fails, the build has broken the format promise.
 //! A new release adds its own:
@@ -36,6 +38,7 @@ mod logs;
 mod pipelines;
 mod site;
 mod version_6;
+mod version_7;
 
 /// The archives of every release stay in the repository.
 const ARCHIVE_BYTES_MAX: usize = 500_000;
@@ -77,13 +80,16 @@ pub(super) fn add(suite: &mut Suite) {
             let boot = if is_rebooted { "after_a_reboot" } else { "without_a_reboot" };
             let case = format!("{version}_{}_{boot}", archive.0);
             let is_newest = version == minor(env!("CARGO_PKG_VERSION"));
+            let is_standard = match archive {
+                KILLED => is_rebooted || is_newest,
+                MOVING => is_rebooted && is_newest,
+                _ => is_newest,
+            };
             let release = release.clone();
             let test = suite.add_case(data_of_a_release_is_continued, &case, move |test| {
                 test(&release, archive, is_rebooted)
             });
-            test.needs(TAR)
-                .extended_if(archive == MOVING && !(is_rebooted && is_newest))
-                .takes(10 * archive.1 as u32, 80);
+            test.needs(TAR).extended_if(!is_standard).takes(10 * archive.1 as u32, 80);
         }
     }
     backup::add(suite);
@@ -137,12 +143,17 @@ fn data_of_a_release_is_continued(
 }
 
 fn unpack(archive: &Path) -> Tested<(TempDir, Clients)> {
+    let dir = unpack_files(archive)?;
+    let clients = serde_json::from_slice(&std::fs::read(dir.path().join("clients.json"))?)?;
+    Ok((dir, clients))
+}
+
+fn unpack_files(archive: &Path) -> Tested<TempDir> {
     let packed = std::fs::read(archive).map_err(|it| format!("{}: {it}", archive.display()))?;
     let dir = paths::fresh("golden")?;
     let tar = zstd::decode_all(&*packed)?;
     process::succeed(Command::new("tar").arg("-xC").arg(dir.path()), &tar, TIMEOUT)?;
-    let clients = serde_json::from_slice(&std::fs::read(dir.path().join("clients.json"))?)?;
-    Ok((dir, clients))
+    Ok(dir)
 }
 
 /// The cluster version in the data directory of the first node.
@@ -156,6 +167,7 @@ fn first_half(site: &Site) -> Tested<Clients> {
     let idempotent_producer = logs::write(site)?;
     pipelines::create(site)?;
     let streams_member_epoch = Some(version_6::begin(site)?);
+    version_7::begin(site)?;
     let members = coordinators::begin(site)?;
     logs::post(site)?;
     let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
@@ -171,7 +183,8 @@ fn second_half(site: &Site, clients: &Clients) -> Tested {
 
 fn complete_streams(site: &Site, clients: &Clients) -> Tested {
     pipelines::complete(site)?;
-    clients.streams_member_epoch.map_or(Ok(()), |epoch| version_6::complete(site, epoch))
+    clients.streams_member_epoch.map_or(Ok(()), |epoch| version_6::complete(site, epoch))?;
+    if listing::has_topic(site, version_7::ITEMS)? { version_7::complete(site) } else { Ok(()) }
 }
 
 /// Writes the files of the release that [`RELEASED_BINARY`] names.
@@ -199,6 +212,10 @@ fn record() -> Tested {
 
 fn pack(binary: &str, archive: Archive, written: &str) -> Tested<Vec<u8>> {
     let dir = paths::fresh("golden")?;
+    // The stored backups are made from this archive, and encrypted ones could not be compressed.
+    if archive != MOVING {
+        site::add_store_key(dir.path())?;
+    }
     let mut site = Site::start(binary, dir.path(), archive.1, None)?;
     let clients = first_half(&site)?;
     listing::expect(&site, written)?;
@@ -213,9 +230,13 @@ fn pack(binary: &str, archive: Archive, written: &str) -> Tested<Vec<u8>> {
     compress(dir.path(), &Clients { time_ms: now_ms(), ..clients })
 }
 
-/// Returns the archive of a directory.
+/// Returns the archive of a directory, with what its clients knew.
 fn compress(dir: &Path, clients: &Clients) -> Tested<Vec<u8>> {
     std::fs::write(dir.join("clients.json"), serde_json::to_vec(clients)?)?;
+    compress_files(dir)
+}
+
+fn compress_files(dir: &Path) -> Tested<Vec<u8>> {
     let out = paths::fresh("archive")?;
     let mut tar = Command::new("tar");
     let file = out.path().join("tar");

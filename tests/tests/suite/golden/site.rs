@@ -17,6 +17,9 @@ use crate::suite::vltava;
 
 const USER: &str = "ada";
 const PASSWORD: &str = "golden password";
+/// The file with the key of the store, in the directory of an archive. The key must never change.
+const STORE_KEY_FILE: &str = "store.key";
+const STORE_KEY: &str = "the key of the golden archives, which is no secret";
 const HOUR_MS: &str = "3600000";
 const SETTINGS: [(&str, &str); 12] = [
     ("cluster.node.timeout.ms", "3000"),
@@ -45,6 +48,13 @@ pub(super) fn store_in(dir: &Path) -> Tested<PathBuf> {
     let store = dir.join("store");
     std::fs::create_dir_all(&store)?;
     Ok(store)
+}
+
+/// Makes the nodes that start in a directory encrypt their store. Returns the file of the key.
+pub(super) fn add_store_key(dir: &Path) -> Tested<PathBuf> {
+    let file = dir.join(STORE_KEY_FILE);
+    std::fs::write(&file, STORE_KEY)?;
+    Ok(file)
 }
 
 pub(super) struct Site {
@@ -81,6 +91,10 @@ impl Site {
                 .argument(&format!("--http={}", addresses.http));
             options =
                 SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value));
+            let key_file = dir.join(STORE_KEY_FILE);
+            if key_file.exists() {
+                options = options.set("store.key.file", &key_file.display().to_string());
+            }
             if let Some(Machine { ahead_ms, boot_id }) = machine {
                 options = options.environment("VLTAVA_CLOCK_AHEAD_MS", &ahead_ms.to_string());
                 options = options.environment("VLTAVA_BOOT_ID", boot_id);

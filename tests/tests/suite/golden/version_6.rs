@@ -1,9 +1,9 @@
 //! The state that needs cluster version 6, which the archives of release 1.0 lack: declared tables with an
-//! index, the operators of SQL's dialect 2, a tiered topic, a streams group and an ACL for a range.
+//! index, the operators that SQL has since dialect 2, a tiered topic, a streams group and an ACL for a range.
 
+use vltava_tests::harness::Tested;
 use vltava_tests::harness::requests::{self, EARLIEST_LOCAL, LATEST};
 use vltava_tests::harness::streams_group::{self, StreamsMember};
-use vltava_tests::harness::{RawClient, Tested};
 
 use super::site::Site;
 use super::{check, pipelines, retry};
@@ -75,12 +75,6 @@ pub(super) fn complete(site: &Site, member_epoch: i32) -> Tested {
     })
 }
 
-/// Whether the cluster has this state. If it has lost it, its listing lacks these lines.
-pub(super) fn is_present(client: &mut RawClient) -> Tested<bool> {
-    let response = client.call(12, &requests::metadata_request(&[INDEXED]))?;
-    Ok(!response.topics[0].partitions.is_empty())
-}
-
 /// The topology and the tasks of the streams group. Its epochs depend on timing.
 pub(super) fn list_group(site: &Site) -> Tested<Vec<String>> {
     let group = streams_group::describe(&site.bootstrap, APPLICATION)?;
@@ -105,7 +99,7 @@ pub(super) fn list_group(site: &Site) -> Tested<Vec<String>> {
 }
 
 /// Waits for the leaders of new topics. A repeated write to a table has the same result.
-fn execute(site: &Site, statement: &str) -> Tested {
+pub(super) fn execute(site: &Site, statement: &str) -> Tested {
     retry(statement, || site.sql().run(statement)).map(drop)
 }
 
