@@ -11,8 +11,8 @@ mod statement;
 pub(crate) mod tpch;
 
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
+use std::{env, thread};
 
 use clap::Args;
 use vltava_benches::nexmark::Query;
@@ -31,9 +31,8 @@ use crate::vltava::{ANY_PORT, embedded, find_or_build, launch, serving};
 
 /// How often a statement is compared with Rust. The row has the comparison with the median ratio.
 const REPETITIONS: usize = 3;
-/// The defaults of `--records`.
+/// The default of `--records` in the tables `rust` and `guarantees`.
 const TWIN_RECORDS: u32 = 600_000;
-const NEXMARK_RECORDS: u32 = 2_000_000;
 /// The tables `rust` and `idle` have a thousand events a second, so that many windows close in a short input.
 const PERIOD_US: u64 = 1000;
 /// The timeout until a pipeline in Rust has started.
@@ -43,6 +42,10 @@ const REST: Duration = Duration::from_secs(3);
 const IDLE: Duration = Duration::from_secs(10);
 const IDLE_QUERY: Query =
     Query { name: "idle", note: "", text: "SELECT auction, price FROM bid WHERE price > 10000" };
+/// The name of the table that never trains the compiler's profile.
+const UNTRAINED: &str = "untrained";
+/// `broker/packaging/build` sets this variable for all commands of the training.
+const TRAINING: &str = "VLTAVA_PGO_DIR";
 
 /// Which broker, which rows, and how much input.
 #[derive(Debug, Args)]
@@ -52,12 +55,12 @@ pub(crate) struct Options {
     /// the comparison with Rust always runs in a broker inside this program.
     #[arg(long)]
     broker: Vec<PathBuf>,
-    /// Only these tables (`rust`, `guarantees`, `nexmark`, `idle`, `keys`, `tpch`) or rows (such as `q5` or
-    /// `tpch3`), separated by commas. By default, all tables but `tpch` are measured.
+    /// Only these tables (`rust`, `guarantees`, `nexmark`, `untrained`, `idle`, `keys`, `tpch`) or rows (such
+    /// as `q5` or `tpch3`), separated by commas. By default, all tables but `tpch` are measured.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// The measured records of a row; by default 2,000,000 in the table `nexmark`, 6,000,000 in `keys`, whose
-    /// keys and memory change in proportion, and 600,000 in others.
+    /// The measured records of a row; by default 2,000,000 in the tables `nexmark` and `untrained`, 6,000,000
+    /// in `keys`, whose keys and memory change in proportion, and 600,000 in others.
     /// In `tpch`, it is the size of `lineitem`, which has 6,000,000 rows at scale 1.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1000..=10_000_000))]
     records: Option<u32>,
@@ -73,6 +76,9 @@ pub(crate) struct Options {
     /// Run Nexmark's queries without Flink, and compare the other brokers with the first.
     #[arg(long, conflicts_with = "flink")]
     no_flink: bool,
+    /// Run Flink without mini-batches only for the queries in which that may improve its best figure.
+    #[arg(long)]
+    quick: bool,
 }
 
 impl Options {
@@ -101,11 +107,19 @@ impl Failures {
 
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     let tpch_names = tpch::names();
-    let mut names = vec!["rust", "guarantees", "nexmark", "idle", "keys", "tpch"];
+    let mut untrained = Query::parse(include_str!("nexmark/untrained.sql"));
+    let mut names = vec!["rust", "guarantees", "nexmark", UNTRAINED, "idle", "keys", "tpch"];
+    names.extend(untrained.iter().map(|query| query.name));
     names.extend(tpch_names.iter().map(String::as_str));
     names.extend(TWINS.iter().map(|twin| twin.query).chain(Query::all()).map(|query| query.name));
     if let Some(unknown) = options.only.iter().find(|only| !names.contains(&only.as_str())) {
         return Err(foreign("--only")(format!("{unknown} is not one of {}", names.join(", "))));
+    }
+    untrained.retain(|query| options.wants(UNTRAINED, query.name));
+    if !untrained.is_empty() && env::var_os(TRAINING).is_some() {
+        return Err(foreign(UNTRAINED)(format!(
+            "it must not train a profile, but {TRAINING} is set"
+        )));
     }
     let brokers =
         if options.broker.is_empty() { vec![find_or_build()?] } else { options.broker.clone() };
@@ -117,7 +131,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
         failures.note("keys", keys::compare(&brokers[0], options.records));
     }
     tpch::print_table(options, &brokers[0], &mut failures);
-    beside_flink(options, &brokers, &mut failures)?;
+    beside_flink(options, &brokers, &untrained, &mut failures)?;
     if failures.0.is_empty() { Ok(()) } else { Err(foreign("measuring")(failures.0.join(", "))) }
 }
 
@@ -213,30 +227,38 @@ fn run_twin(query: &Query, input: &mut Input, command: Option<&str>) -> Result<R
     Ok(Run { seconds, results: read_values(address, "results")? })
 }
 
+/// Prints the tables `nexmark` and `untrained`. One Flink runs both, so that it warms up only once.
 fn beside_flink(
     options: &Options,
     brokers: &[PathBuf],
+    untrained: &[Query],
     failures: &mut Failures,
 ) -> Result<(), BenchError> {
-    let mut queries = Query::all();
-    queries.retain(|query| options.wants("nexmark", query.name));
-    let Some(first) = queries.first() else { return Ok(()) };
+    let mut nexmark = Query::all();
+    nexmark.retain(|query| options.wants("nexmark", query.name));
+    let Some(first) = nexmark.first().or(untrained.first()) else { return Ok(()) };
     let flink = (!options.no_flink).then(|| Flink::start(&options.flink)).transpose()?;
-    let records = options.records.unwrap_or(NEXMARK_RECORDS);
-    let comparison = Comparison::new(flink.as_ref(), brokers, records, options.repetitions);
+    let comparison = Comparison::new(flink.as_ref(), brokers, options);
+    let mut input = comparison.input(first);
     if let Some(flink) = &flink {
-        comparison.warm_up(flink, first)?;
+        nexmark::warm_up(flink, first, &mut input)?;
     }
-    print_head(&comparison.columns().iter().map(String::as_str).collect::<Vec<_>>());
-    let mut rows = Vec::new();
-    for query in &queries {
-        if let Some(row) = failures.note(query.name, comparison.measure(query)) {
-            println!("| {} |", row.cells.join(" | "));
-            rows.push(row);
+    for queries in [nexmark.as_slice(), untrained].into_iter().filter(|it| !it.is_empty()) {
+        print_head(&comparison.columns().iter().map(String::as_str).collect::<Vec<_>>());
+        let mut rows = Vec::new();
+        for query in queries {
+            // Generating the events takes as long as a run.
+            if !input.is_for(query) {
+                input = comparison.input(query);
+            }
+            if let Some(row) = failures.note(query.name, comparison.measure(query, &mut input)) {
+                println!("| {} |", row.cells.join(" | "));
+                rows.push(row);
+            }
         }
-    }
-    if rows.len() == queries.len() {
-        comparison.summarize(&rows);
+        if rows.len() == queries.len() {
+            comparison.summarize(&rows);
+        }
     }
     Ok(())
 }

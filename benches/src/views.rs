@@ -13,7 +13,7 @@ use crate::sql::admin::Admin;
 use crate::sql::job::{CpuTime, await_idle};
 use crate::sql::print_head;
 use crate::sql::tpch::source;
-use crate::vltava::find_or_build;
+use crate::vltava::{find_or_build, stop};
 
 /// Each view, with the greatest ratio that it may have.
 const VIEWS: [(&str, &str, f64); 5] = [
@@ -79,7 +79,7 @@ fn print_ratio(name: &str, [measured, divisor]: [f64; 2], most: f64) {
 }
 
 fn measure_views(options: &Options, binary: &Path) -> Tested {
-    let broker = options.start(binary, 3)?;
+    let mut broker = options.start(binary, 3)?;
     let records = options.records;
     // The first half of three million orders has nearly all of their 200,000 customers.
     let twice = records.saturating_mul(2);
@@ -117,7 +117,8 @@ fn measure_views(options: &Options, binary: &Path) -> Tested {
         Tested::Ok(tasks.iter().map(|task| task.kept_bytes as f64).sum::<f64>())
     });
     print_ratio("bytes of state: after ten times the records ÷ before", [all?, tenth?], 1.1);
-    Ok(())
+    drop(client);
+    Ok(stop(&mut broker)?)
 }
 
 fn fill_view(broker: &Broker, name: &str, query: &str) -> Tested<f64> {

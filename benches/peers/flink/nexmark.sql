@@ -161,3 +161,17 @@ WHERE REGEXP_EXTRACT(url, '(&|^)channel_id=([^&]*)', 2) IS NOT NULL
 SELECT auction, bidder, price, channel,
   SPLIT_INDEX(url, '/', 3) AS dir1, SPLIT_INDEX(url, '/', 4) AS dir2, SPLIT_INDEX(url, '/', 5) AS dir3
 FROM bid;
+
+-- The remaining queries are those of benches/src/nexmark/untrained.sql.
+
+-- contacts:
+SELECT id, upper(name) AS name, concat(initcap(city), ', ', state) AS place,
+  substring(`emailAddress` FROM position('@' IN `emailAddress`) + 1) AS provider,
+  lpad(right(`creditCard`, 4), 16, '*') AS card
+FROM person WHERE name LIKE '%a %';
+
+-- turnover:
+SELECT auction, bidder, price, total
+FROM (SELECT auction, bidder, price, sum(price) OVER (PARTITION BY auction ORDER BY `dateTime`) AS total
+  FROM bid) q
+WHERE total > 50000000 AND total - price <= 50000000;

@@ -6,8 +6,8 @@
   <packaging>pom</packaging>
   <description>Flink SQL, to be measured beside Vltava's statements</description>
   <properties>
-    <!-- The recorded results have this version, and the connector for Kafka is built with it. -->
-    <flink.version>2.2.1</flink.version>
+    <!-- The newest connector for Kafka is built with Flink 2.3, and 2.3.1 lacks the artifacts for SQL. -->
+    <flink.version>2.3.0</flink.version>
     <output.directory>target</output.directory>
   </properties>
   <dependencies>
@@ -44,7 +44,7 @@
     <dependency>
       <groupId>org.apache.flink</groupId>
       <artifactId>flink-connector-kafka</artifactId>
-      <version>5.0.0-2.2</version>
+      <version>5.1.0-2.3</version>
     </dependency>
   </dependencies>
   <build>

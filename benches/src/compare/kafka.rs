@@ -6,6 +6,7 @@
 //! of the internal topics to one.
 
 use std::fmt::Write as _;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{self, Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -124,11 +125,15 @@ fn artifacts(peer: &str) -> Result<(String, PathBuf), BenchError> {
     let root = path::absolute(found.unwrap_or(Path::new("target")).join("bench-tools"))
         .map_err(io_error("cannot find the working directory"))?;
     fs::create_dir_all(&root).map_err(io_error("cannot create a directory for artifacts"))?;
-    let list = root.join(format!("{peer}-{VERSION}.class-path"));
+    // A new version in the file must not get the artifacts of the previous one.
+    let pom = project(peer).join("pom.xml");
+    let text = fs::read(&pom).map_err(io_error("cannot read a pom.xml"))?;
+    let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(text);
+    let list = root.join(format!("{peer}-{hash:016x}.class-path"));
     if !list.exists() {
         let partial = list.with_extension("partial");
         let mut maven = Command::new("mvn");
-        maven.args(["--quiet", "--batch-mode", "--file"]).arg(project(peer).join("pom.xml"));
+        maven.args(["--quiet", "--batch-mode", "--file"]).arg(pom);
         maven.arg(format!("-Doutput.directory={}", root.join(peer).display()));
         maven.arg("dependency:build-classpath");
         maven.arg(format!("-Dmdep.outputFile={}", partial.display()));

@@ -39,6 +39,11 @@ impl Input {
         Self { topics, partitions, part_records: part_records as usize, events, parts: Vec::new() }
     }
 
+    /// Whether it has exactly the topics that a query reads.
+    pub(super) fn is_for(&self, query: &Query) -> bool {
+        self.topics == query.topics()
+    }
+
     /// Creates its topics, each with a prefix, and fills the table `side` if the query reads it.
     pub(super) fn create_topics(
         &self,

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use vltava_benches::nexmark::Query;
 
+use super::Options;
 use super::flink::{CONFIGURATIONS, Flink};
 use super::input::Input;
 use super::job::{self, MEASURED_PARTS, Measurement, PARTITIONS};
@@ -16,6 +17,8 @@ use super::statement::{Statement, WITH_INTERIM_ROWS};
 use crate::compare::results::Spread;
 use crate::error::{BenchError, foreign};
 
+/// The default of `--records`.
+const RECORDS: u32 = 2_000_000;
 /// There are 10,000 events per second of event time, in all topics together.
 const PERIOD_US: u64 = 100;
 const WARM_UP_PARTS_MIN: usize = 4;
@@ -23,6 +26,10 @@ const WARM_UP_PARTS_MAX: usize = 8;
 /// The counterpart of Flink's mini-batches.
 const LATEST: &str = "latest";
 const WARMING: &str = " (warming)";
+/// The queries that run in both configurations of Flink despite `--quick`. q20 is faster without mini-batches,
+/// and q3 and q8 may gain from a second run, because each is the first with its kind of join. For the
+/// untrained queries, the better configuration is unknown.
+const IN_BOTH_CONFIGURATIONS: [&str; 5] = ["q3", "q8", "q20", "contacts", "turnover"];
 
 /// The compared systems, with their names. The configurations of Flink come first.
 pub(super) struct Comparison<'a> {
@@ -31,6 +38,7 @@ pub(super) struct Comparison<'a> {
     baselines: usize,
     part_records: u32,
     repetitions: u8,
+    is_quick: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -50,12 +58,7 @@ pub(super) struct Row {
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) fn new(
-        flink: Option<&'a Flink>,
-        brokers: &'a [PathBuf],
-        records: u32,
-        repetitions: u8,
-    ) -> Self {
+    pub(super) fn new(flink: Option<&'a Flink>, brokers: &'a [PathBuf], options: &Options) -> Self {
         let mut systems = Vec::new();
         for (name, settings) in CONFIGURATIONS {
             systems.extend(flink.map(|flink| (name.to_owned(), System::Flink(flink, settings))));
@@ -68,7 +71,9 @@ impl<'a> Comparison<'a> {
             systems.push((name.clone(), System::Broker(binary, "final")));
             systems.push((format!("{name} with {LATEST}"), System::Broker(binary, LATEST)));
         }
-        Self { systems, baselines, part_records: records / MEASURED_PARTS as u32, repetitions }
+        let part_records = options.records.unwrap_or(RECORDS) / MEASURED_PARTS as u32;
+        let (repetitions, is_quick) = (options.repetitions, options.quick);
+        Self { systems, baselines, part_records, repetitions, is_quick }
     }
 
     pub(super) fn columns(&self) -> Vec<String> {
@@ -80,20 +85,13 @@ impl<'a> Comparison<'a> {
         columns
     }
 
-    /// Runs a query that does not count, so that the code that all of Flink's jobs share is compiled.
-    pub(super) fn warm_up(&self, flink: &Flink, query: &Query) -> Result<(), BenchError> {
-        let mut input = self.input(query);
-        let parts = WARM_UP_PARTS_MIN..=WARM_UP_PARTS_MAX;
-        flink.run(query.name, "", &mut input, |it, input| job::warm_up(it, input, &parts)).map(drop)
-    }
-
-    pub(super) fn measure(&self, query: &Query) -> Result<Row, BenchError> {
-        let mut input = self.input(query);
+    pub(super) fn measure(&self, query: &Query, input: &mut Input) -> Result<Row, BenchError> {
+        let has_one_configuration = self.is_quick && !IN_BOTH_CONFIGURATIONS.contains(&query.name);
         let mut first = None;
         let (count, mut runs) = (self.systems.len(), 0);
         let mut rates = vec![Vec::new(); count];
         let mut marks = vec![""; count];
-        let mut written = vec![String::new(); count];
+        let mut written = vec!["-".to_owned(); count];
         let thousands = f64::from(self.part_records) * MEASURED_PARTS as f64 / 1e3;
         for at in (0..self.repetitions).flat_map(|_| 0..count) {
             let (name, system) = &self.systems[at];
@@ -105,7 +103,15 @@ impl<'a> Comparison<'a> {
                 (rates[at], written[at]) = (rates[at - 1].clone(), written[at - 1].clone());
                 continue;
             }
-            let run = system.run(query, &mut input, first.as_ref()).map_err(foreign(name))?;
+            if has_one_configuration && matches!(system, System::Flink(_, "")) {
+                continue;
+            }
+            let mut run = system.run(query, input, first.as_ref()).map_err(foreign(name))?;
+            // The omitted configuration would also have warmed Flink up for this one.
+            if has_one_configuration && run.spent.is_compiling() {
+                eprintln!("{} in {name} was still warming up, and runs again", query.name);
+                run = system.run(query, input, Some(&run)).map_err(foreign(name))?;
+            }
             eprintln!(
                 "{} in {name} took {:.0?}; CPU seconds: warm-up {:.2?}, measured {:.2}, JIT meanwhile {:.2}",
                 query.name,
@@ -122,13 +128,16 @@ impl<'a> Comparison<'a> {
             first.get_or_insert(run);
             runs += 1;
         }
-        let median = |rates: Vec<f64>| Spread::of(rates).expect("each system has a run").median;
-        let rates: Vec<f64> = rates.into_iter().map(median).collect();
-        let best = rates[..self.baselines].iter().copied().fold(0.0, f64::max);
-        let ratios: Vec<f64> = rates[self.baselines..].iter().map(|rate| rate / best).collect();
+        let median = |rates: Vec<f64>| Spread::of(rates).map(|spread| spread.median);
+        let rates: Vec<Option<f64>> = rates.into_iter().map(median).collect();
+        let (baselines, others) = rates.split_at(self.baselines);
+        let best = baselines.iter().flatten().copied().fold(0.0, f64::max);
+        let ratios: Vec<f64> = others.iter().flatten().map(|rate| rate / best).collect();
         let rows = first.expect("there is at least one run").rows.sorted.len();
         let mut cells = vec![query.name.to_owned()];
-        cells.extend(rates.iter().zip(&marks).map(|(rate, mark)| format!("{rate:.0}{mark}")));
+        cells.extend(rates.iter().zip(&marks).map(|(rate, mark)| {
+            rate.map_or_else(|| "not run".to_owned(), |rate| format!("{rate:.0}{mark}"))
+        }));
         cells.extend(ratios.iter().map(|ratio| format!("{ratio:.2}")));
         cells.push(written.join(", "));
         cells.push(format!("{rows}, {}", if runs > 1 { "equal" } else { "not compared" }));
@@ -148,9 +157,15 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    fn input(&self, query: &Query) -> Input {
+    pub(super) fn input(&self, query: &Query) -> Input {
         Input::new(query, PARTITIONS, PERIOD_US, self.part_records)
     }
+}
+
+/// Runs a query that does not count, so that the code that all of Flink's jobs share is compiled.
+pub(super) fn warm_up(flink: &Flink, query: &Query, input: &mut Input) -> Result<(), BenchError> {
+    let parts = WARM_UP_PARTS_MIN..=WARM_UP_PARTS_MAX;
+    flink.run(query.name, "", input, |it, input| job::warm_up(it, input, &parts)).map(drop)
 }
 
 impl System<'_> {
