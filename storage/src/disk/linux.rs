@@ -25,7 +25,8 @@ pub(super) const LET_GO: Advice = Advice::LinuxDontNeed;
 /// reads and drops cached files in larger units.
 const PROBE_BYTES: usize = 64 << 10;
 
-/// Reads that bypass the page cache must be aligned to this, in the file and in memory.
+/// Reads that bypass the page cache must be aligned to the disk's blocks, in the file and in memory, whatever
+/// the page size is. A disk with larger blocks rejects them, and is read through the cache.
 const DIRECT_BYTES: u64 = 4096;
 
 /// The errors of calls that are not supported.

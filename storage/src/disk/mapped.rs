@@ -9,7 +9,7 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::{c_int, c_uint};
+use std::ffi::{c_int, c_long, c_uint};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, IoSlice};
 use std::ops::Range;
@@ -17,7 +17,7 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
 use memmap2::MmapOptions;
@@ -35,9 +35,6 @@ use super::{Disk, DiskFile, LogsMax, ignore_missing, unix, untried};
 /// The most parts of one `pwritev` on Linux, macOS and the BSDs (`IOV_MAX`).
 const PARTS_MAX: usize = 1024;
 
-/// The smallest page size.
-const PAGE_BYTES: usize = 4096;
-
 /// The name of the lock file in the root of a disk.
 const LOCK_FILE: &str = ".lock";
 
@@ -53,20 +50,37 @@ unsafe extern "C" {
     ) -> c_int;
 }
 
-// SAFETY: this is the declaration of all Unix systems, except for the signedness of a byte.
+// SAFETY: these are the declarations of all Unix systems, except for the signedness of a byte. `sysconf`
+// accesses none of our memory.
 unsafe extern "C" {
     fn mincore(address: *const u8, length: usize, pages: *mut u8) -> c_int;
+    safe fn sysconf(name: c_int) -> c_long;
+}
+
+/// The machine's page size: 4 KiB on x86-64, and 4, 16 or 64 KiB on arm64. Nothing stored depends on it.
+pub(super) static PAGE_BYTES: LazyLock<usize> = LazyLock::new(|| {
+    usize::try_from(sysconf(libc::_SC_PAGESIZE)).expect("POSIX requires this value")
+});
+
+/// The size of the machine's memory in bytes, if the system reports it.
+pub fn physical_memory_bytes() -> Option<usize> {
+    usize::try_from(sysconf(libc::_SC_PHYS_PAGES)).ok()?.checked_mul(*PAGE_BYTES)
 }
 
 /// Whether all pages of a part of a map are in memory.
 fn is_resident(part: &[u8]) -> bool {
-    let before = part.as_ptr().addr() % PAGE_BYTES;
-    let length = before + part.len();
-    let mut pages = vec![0; length.div_ceil(PAGE_BYTES)];
-    // SAFETY: the call reads none of our memory and writes one byte per page, for which there is room. If
-    // pages are larger, it rejects the address or writes fewer bytes.
-    let status = unsafe { mincore(part.as_ptr().wrapping_sub(before), length, pages.as_mut_ptr()) };
+    let (before, count) = pages_of(part.as_ptr().addr(), part.len(), *PAGE_BYTES);
+    let (start, length) = (part.as_ptr().wrapping_sub(before), before + part.len());
+    let mut pages = vec![0; count];
+    // SAFETY: the call reads none of our memory and writes one byte per page, for which there is room.
+    let status = unsafe { mincore(start, length, pages.as_mut_ptr()) };
     status == 0 && pages.iter().all(|page| page & 1 == 1)
+}
+
+/// How many bytes of its first page lie before a range of memory, and on how many pages the range lies.
+fn pages_of(address: usize, length: usize, page_bytes: usize) -> (usize, usize) {
+    let before = address % page_bytes;
+    (before, (before + length).div_ceil(page_bytes))
 }
 
 /// A directory of the operating system's file system.
@@ -333,6 +347,9 @@ impl MappedFile {
 
     /// Writes as many parts as one call allows. Returns the number of bytes written.
     fn write_some(&self, parts: &[IoSlice<'_>], at: u64) -> io::Result<u64> {
+        if parts.is_empty() {
+            return Ok(0); // macOS rejects an empty list
+        }
         let some = &parts[..parts.len().min(PARTS_MAX)];
         let file = self.file.get()?;
         let write = || Ok(retry_on_intr(|| pwritev(&*file, some, at))? as u64);
@@ -526,6 +543,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = MappedDisk::open(dir.path().join("data")).unwrap();
         (dir, disk)
+    }
+
+    #[test]
+    fn range_is_rounded_to_pages_of_any_size() {
+        for (page_kib, expected) in [(4, (1, 13)), (16, (4097, 4)), (64, (20_481, 2))] {
+            assert_eq!(pages_of((20 << 10) + 1, 48 << 10, page_kib << 10), expected);
+        }
+        // The system rejects an address that is not aligned to its own pages.
+        let written = vec![1_u8; 128 << 10];
+        assert!((0..64 << 10).step_by(4001).all(|at| is_resident(&written[at..])));
     }
 
     #[test]

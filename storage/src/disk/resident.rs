@@ -11,13 +11,10 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::mapped::Map;
+use super::mapped::{Map, PAGE_BYTES};
 
 /// After how many bytes read from all maps a map in the list must release its pages.
 pub(super) const RESIDENT_BYTES_MAX: u64 = 48 << 20;
-
-/// The smallest slice makes a whole page resident.
-const PAGE_BYTES: u64 = 4 << 10;
 
 /// How many maps release their pages at a time: more than were added meanwhile, but few enough to be fast.
 const AT_A_TIME: usize = 2;
@@ -44,7 +41,8 @@ impl Default for Resident {
 impl Resident {
     /// Call this before `bytes` of a map are read.
     pub(super) fn hand_out(&self, map: &Arc<Map>, bytes: u64) {
-        let bytes = bytes.next_multiple_of(PAGE_BYTES);
+        // The smallest slice makes a whole page resident.
+        let bytes = bytes.next_multiple_of(*PAGE_BYTES as u64);
         let now = self.handed_out.fetch_add(bytes, Ordering::Relaxed);
         if now >= self.due.load(Ordering::Relaxed) {
             self.release_pages(now);

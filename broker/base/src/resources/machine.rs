@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-/// The smallest of the machine's memory and the limits of the cgroups around this process, in bytes. `None`
-/// on a system without Linux's `/proc`.
+use vltava_storage::disk::mapped::physical_memory_bytes;
+
+/// The smallest of the machine's memory and the limits of the cgroups around this process, in bytes.
 pub(super) fn memory_bytes() -> Option<usize> {
     smallest_limit(|path| std::fs::read_to_string(path).unwrap_or_default())
 }
@@ -25,8 +26,9 @@ fn field_bytes(text: &str, name: &str) -> Option<usize> {
 
 /// `read` returns the content of a file, or an empty text if there is none.
 fn smallest_limit(read: impl Fn(&Path) -> String) -> Option<usize> {
+    // This file comes first, because some containers report their own limit in it. Only Linux has it.
     let machine = field_bytes(&read(Path::new("/proc/meminfo")), "MemTotal:");
-    let mut limits = Vec::from_iter(machine);
+    let mut limits = Vec::from_iter(machine.or_else(physical_memory_bytes));
     for line in read(Path::new("/proc/self/cgroup")).lines() {
         let fields: Vec<&str> = line.splitn(3, ':').collect();
         let (root, group, file) = match fields[..] {
@@ -64,6 +66,12 @@ mod tests {
             });
             assert_eq!(limit, Some(expected), "{cgroups}");
         }
-        assert_eq!(smallest_limit(|_| String::new()), None);
+    }
+
+    #[test]
+    fn memory_is_known_without_proc() {
+        let bytes = smallest_limit(|_| String::new()).unwrap();
+        // A cgroup can only lower it.
+        assert!((memory_bytes().unwrap()..1 << 48).contains(&bytes), "{bytes}");
     }
 }
