@@ -110,7 +110,7 @@ mod task;
 pub mod testing;
 mod topology;
 mod typed;
-#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "linux.rs")]
+#[cfg_attr(target_os = "linux", path = "linux.rs")]
 mod unix;
 #[doc(hidden)]
 pub mod weighted;

@@ -62,7 +62,7 @@ mod outgoing;
 mod socket;
 mod timers;
 /// Platform-specific socket operations. `linux.rs` has the same items as `unix.rs`, but faster.
-#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "connection/linux.rs")]
+#[cfg_attr(target_os = "linux", path = "connection/linux.rs")]
 mod unix;
 
 /// The maximum number of started requests that wait for their responses.

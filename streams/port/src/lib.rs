@@ -6,7 +6,7 @@
 pub mod bugs;
 pub mod crash_notes;
 pub mod log_access;
-#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "linux.rs")]
+#[cfg_attr(target_os = "linux", path = "linux.rs")]
 mod unix;
 
 pub use unix::set_niceness;
