@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use vltava_findings::text::{excerpt, printable};
 use vltava_metadata::statements::Fence;
 use vltava_sql::ast::{
@@ -98,7 +98,7 @@ impl Runner<'_> {
                 Err(error) = self.session.access().catch_up_rebuild(rebuild) => Err(error),
             }
         });
-        let mut waited = Duration::ZERO;
+        let mut warn_at = Some(Instant::now() + SILENT_WAIT_MAX);
         let reason = loop {
             match self.session.wait(async { timeout(REBUILD_CHECK_INTERVAL, &mut switch).await })? {
                 Ok(Ok(true)) => return Ok(()),
@@ -118,8 +118,7 @@ impl Runner<'_> {
             if let Some(reason) = halted {
                 break reason;
             }
-            waited += REBUILD_CHECK_INTERVAL;
-            if waited == SILENT_WAIT_MAX {
+            if warn_at.take_if(|it| Instant::now() >= *it).is_some() {
                 self.warn_of_long_wait()?;
             }
         };
