@@ -25,8 +25,6 @@ use super::PointJson;
 use crate::progress::Progress;
 use crate::{CommandError, output};
 
-/// How often `verify` reads a backup whose objects expire meanwhile.
-const VERIFY_PASSES_MAX: usize = 5;
 const SEGMENTS_UNREAD: &str =
     "note: only the names and sizes of the remote segments were checked; --remote also reads them";
 
@@ -59,6 +57,8 @@ pub struct SourceArgs {
 struct Row {
     #[serde(flatten)]
     id: PointJson,
+    #[serde(skip)]
+    point: PointId,
     /// The object that is missing, is corrupt, or cannot be checked.
     damage: Option<String>,
     #[serde(skip)]
@@ -69,10 +69,10 @@ struct Row {
 }
 
 impl Row {
-    fn new(id: PointId, defect: Option<Defect>) -> Self {
+    fn new(point: PointId, defect: Option<Defect>) -> Self {
         let damage = defect.as_ref().and_then(Defect::error).map(ToString::to_string);
-        let id = PointJson { complete: defect.is_none(), ..PointJson::of(id) };
-        Self { id, damage, defect, stale: Vec::new() }
+        let id = PointJson { complete: defect.is_none(), ..PointJson::of(point) };
+        Self { id, point, damage, defect, stale: Vec::new() }
     }
 
     /// Whether the manifests of the point can be read.
@@ -88,7 +88,7 @@ impl Row {
 pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
     let (url, store, stores) = open(args).await?;
     let mut catalog = catalog(&*store, stores, args).await.map_err(CommandError::failed)?;
-    let rows = check_points(&mut catalog).await.map_err(CommandError::failed)?;
+    let rows = check_points(&mut catalog, &*store).await.map_err(CommandError::failed)?;
     if args.json {
         return output::json(&json!({ "url": url, "points": rows }));
     }
@@ -97,8 +97,9 @@ pub(super) async fn list(args: &SourceArgs) -> Result<(), CommandError> {
 
 pub(super) async fn verify(args: &SourceArgs, reads_remote: bool) -> Result<(), CommandError> {
     let (url, store, stores) = open(args).await?;
-    let (catalog, mut rows, mut errors) =
-        read_unexpired(&store, &stores, args, reads_remote).await.map_err(CommandError::failed)?;
+    let mut catalog = catalog(&*store, stores.clone(), args).await.map_err(CommandError::failed)?;
+    let (mut rows, mut errors) =
+        read_all(&mut catalog, &store, reads_remote).await.map_err(CommandError::failed)?;
     let undecryptable = errors.iter().find(|error| error.is_undecryptable()).cloned();
     errors.retain(|error| !error.is_undecryptable());
     let damaged: Vec<_> = errors.iter().map(ToString::to_string).collect();
@@ -211,8 +212,8 @@ async fn catalog<'a>(
     Ok(catalog)
 }
 
-/// Returns one row for each point of the catalog, in its order.
-async fn check_points(catalog: &mut Catalog<'_>) -> Result<Vec<Row>, ReadError> {
+/// Returns one row for each point of the catalog, in its order, unless the point has expired meanwhile.
+async fn check_points(catalog: &mut Catalog<'_>, store: &dyn Store) -> Result<Vec<Row>, ReadError> {
     let mut rows = Vec::new();
     let mut bar = Progress::items(catalog.points.len() as u64, "points");
     catalog.read_all_references().await?;
@@ -220,38 +221,17 @@ async fn check_points(catalog: &mut Catalog<'_>) -> Result<Vec<Row>, ReadError> 
         rows.push(Row::new(id, catalog.defect(id, None).await?));
         bar.add(1);
     }
-    Ok(rows)
-}
-
-/// Lists the store, and reads it with [`read_all`]. A point that expires meanwhile looks damaged, so errors
-/// are checked again if a listed object has been deleted.
-async fn read_unexpired<'a>(
-    store: &'a Arc<dyn Store>,
-    stores: &Arc<ObjectStores>,
-    args: &SourceArgs,
-    reads_remote: bool,
-) -> Result<(Catalog<'a>, Vec<Row>, Vec<ReadError>), ReadError> {
-    let mut listed = catalog(&**store, stores.clone(), args).await?;
-    let mut passes = 0;
-    loop {
-        let (rows, errors) = read_all(&mut listed, store, reads_remote).await?;
-        passes += 1;
-        if errors.is_empty() {
-            return Ok((listed, rows, errors));
-        }
-        let newer = catalog(&**store, stores.clone(), args).await?;
-        if listed.objects.keys().all(|name| newer.objects.contains_key(name)) {
-            return Ok((listed, rows, errors));
-        }
-        if passes == VERIFY_PASSES_MAX {
-            output::warn(
-                "objects were deleted during each check, so a missing one may have expired",
-            );
-            return Ok((listed, rows, errors));
-        }
-        output::warn("objects were deleted during the check, so it begins again");
-        listed = newer;
+    drop(bar);
+    // An expired point looks damaged. It loses its manifest before the other objects that it needs.
+    if rows.iter().any(|row| row.damage.is_some()) {
+        let remaining = Catalog::list(store, Required::default()).await?.points;
+        rows.retain(|row| remaining.binary_search(&row.point).is_ok());
     }
+    let expired = catalog.points.len() - rows.len();
+    if expired > 0 {
+        output::warn(&format!("{} expired during the check", plural(expired, "restore point")));
+    }
+    Ok(rows)
 }
 
 /// Reads all manifests and packs, and the remote segments if `reads_remote` is set. Returns the points, and
@@ -271,14 +251,17 @@ async fn read_all(
         let progress = |bytes| bar.lock().add(bytes);
         damaged.extend(catalog.verify_segments(store.clone(), segments, &progress).await?);
     }
-    let mut rows = check_points(catalog).await?;
+    let mut rows = check_points(catalog, &**store).await?;
+    if rows.len() < catalog.points.len() {
+        // If a remaining point needs one of these objects, its row has a defect.
+        damaged.retain(|error| !matches!(error, ReadError::Store(StoreError::NotFound(_))));
+    }
     let mut names = BTreeMap::<TopicId, String>::new();
-    let points = catalog.points.clone().into_iter().zip(&mut rows);
-    for (id, row) in points.filter(|(id, row)| !id.is_complete && row.is_readable()) {
-        let stale = catalog.state(id).await?.stale;
+    for row in rows.iter_mut().filter(|row| !row.point.is_complete && row.is_readable()) {
+        let stale = catalog.state(row.point).await?.stale;
         // Only the whole chain has the names.
         if stale.iter().any(|key| !names.contains_key(&key.topic)) {
-            for record in catalog.read(id).await?.metadata {
+            for record in catalog.read(row.point).await?.metadata {
                 if let MetadataRecord::TopicState { id, name, .. } = record {
                     names.insert(id, name);
                 }

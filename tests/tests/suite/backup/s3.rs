@@ -1,5 +1,7 @@
 //! Backups in a bucket of a real S3 server.
 
+use std::thread;
+
 use vltava_base::telemetry::metrics::StoreMetrics;
 use vltava_objects::object_store::{Keys, ObjectStores, StoreConfig, StoreUrl};
 use vltava_tests::harness::cluster::LoadedCluster;
@@ -9,7 +11,9 @@ use vltava_tests::harness::{
     BrokerOptions, Cluster, Need, Shared, Suite, Tested, eventually, good_client,
 };
 
-use super::{CREDENTIALS, Cli, FREEZE_MS_MAX, SECRET_KEY, UNREACHABLE, expect_failure, start_with};
+use super::{
+    CREDENTIALS, Cli, FREEZE_MS_MAX, SECRET_KEY, UNREACHABLE, execute, expect_failure, start_with,
+};
 
 #[allow(clippy::unwrap_used, reason = "it is a part of the node's unit tests")]
 #[path = "../../../../broker/objects/src/object_store/tests/conformance.rs"]
@@ -24,6 +28,10 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(&server, bucket_behaves_like_every_store).needs(needs);
     suite.add_with(&server, outage_delays_no_record_and_is_a_finding).needs(needs).takes(25, 70);
     suite.add_with(&server, idle_cluster_costs_one_put_per_point).needs(needs).takes(4, 30);
+    suite
+        .add_with(&server, point_that_expires_during_verify_is_no_damage)
+        .needs(needs)
+        .takes(4, 30);
     suite.add_with(&server, wrong_url_or_credentials_are_named).needs(needs).takes(6, 30);
     suite
         .add_with(&server, missing_bucket_and_missing_backups_are_findings)
@@ -108,6 +116,33 @@ fn idle_cluster_costs_one_put_per_point(server: &Server) -> Tested {
         let puts = proxy.take_puts();
         assert!(puts.len() == 1 && puts[0].contains(&format!("/points/{point}")), "{puts:?}");
     }
+    Ok(())
+}
+
+fn point_that_expires_during_verify_is_no_damage(server: &Server) -> Tested {
+    let url = server.create_store()?;
+    let (nodes, cli) = start_with(1, &url, |it| it.set("store.endpoint", &server.endpoint()))?;
+    cli.run("topic create orders")?;
+    cli.run("produce orders --value first")?;
+    cli.back_up()?;
+    let newer = cli.json("backup now --full")?;
+    let time = vltava_metadata::time::show(serde_json::from_value(newer["time"].clone())?);
+
+    // The command reads the newer point first, and waits for its pack.
+    let proxy = Proxy::start(server)?;
+    proxy.set(Some(Fault::PacksHang));
+    let verify = format!("backup verify --from URL --endpoint {}", proxy.endpoint);
+    let mut verify = cli.command(&verify);
+    let verify = thread::spawn(move || execute(&mut verify).map_err(|it| format!("{it:?}")));
+    eventually("the command reads a pack", || Ok(proxy.has_hanging_request()))?;
+    let admin = nodes.brokers()[0].admin();
+    cli.run(&format!("backup expire --admin {admin} --before {time} --accept-loss"))?;
+    proxy.set(None);
+
+    let output = verify.join().map_err(|_| "the thread of the command has panicked")??;
+    assert!(output.status.success(), "{output:?}");
+    assert!(output.stdout.contains("1 restore point, 1 complete and intact"), "{output:?}");
+    assert!(output.stderr.contains("1 restore point expired during the check"), "{output:?}");
     Ok(())
 }
 
