@@ -97,6 +97,8 @@ pub(crate) struct Rules {
     pub(crate) avoids_cycles: bool,
     /// Rows are grouped before their joins with small tables.
     pub(crate) groups_below_joins: bool,
+    /// Over a table and with `OVER`, the sort keys of a list do not count toward its limit.
+    pub(crate) exempts_sort_keys: bool,
 }
 
 /// Builds [`Rules`]. A planted bug with the name of a flag inverts that flag.
@@ -180,6 +182,7 @@ impl Rules {
             avoids_cycles: plan >= 3,
             groups_below_joins: plan >= 3,
             keeps_spellings: plan >= 3,
+            exempts_sort_keys: plan >= 3,
         }
     }
 }

@@ -360,6 +360,18 @@ impl<'a> Accumulator<'a> {
         self.change(value, 1)
     }
 
+    /// Like [`Self::add`], for a state that is never written. Its sort keys count as work, and not toward the
+    /// limit of a list.
+    pub(crate) fn add_unstored(&mut self, value: Value<'a>, arena: &Arena) -> Result<(), Failure> {
+        match value {
+            Value::Json(row) if self.aggregate.is_sorted_list() => {
+                arena.charge(row.len())?;
+                self.list.push_sorted(row)
+            }
+            _ => self.add(value),
+        }
+    }
+
     /// Takes back a value that was added.
     pub(crate) fn subtract(&mut self, value: Value<'a>) -> Result<(), Failure> {
         assert!(self.aggregate.can_subtract(), "the plan rejects min and max over tables");

@@ -29,6 +29,15 @@ impl<'a> List<'a> {
         Ok(())
     }
 
+    /// Appends one row whose first element is its sort key. That key does not count toward the limit, so the
+    /// list must not be written.
+    pub(super) fn push_sorted(&mut self, row: &'a str) -> Result<(), Failure> {
+        let key_bytes = row.find(',').ok_or_else(Failure::damaged)?;
+        self.grow(row.len() - key_bytes + 1)?;
+        self.pieces.push(row);
+        Ok(())
+    }
+
     /// Appends the rows of another one. After a failure, it is unchanged.
     pub(super) fn append(&mut self, other: &Self) -> Result<(), Failure> {
         self.grow(other.bytes)?;

@@ -47,6 +47,8 @@ pub(super) struct Aggregator {
     pub(super) only_grows: bool,
     /// See [`Rules::keeps_spellings`](crate::rules::Rules::keeps_spellings).
     pub(super) keeps_spelling: bool,
+    /// See [`Rules::exempts_sort_keys`](crate::rules::Rules::exempts_sort_keys).
+    pub(super) exempts_sort_keys: bool,
 }
 
 /// The state of an aggregate, without its stored values.
@@ -313,7 +315,11 @@ impl Aggregator {
             let (value, weight) = entry.ok_or_else(Failure::damaged)?;
             for _ in 0..weight {
                 out.visit(value.size());
-                all.add(value)?;
+                if self.exempts_sort_keys {
+                    all.add_unstored(value, arena)?;
+                } else {
+                    all.add(value)?;
+                }
             }
         }
         all.result(arena)

@@ -125,6 +125,7 @@ impl Lowering<'_> {
             is_distinct: call.is_distinct,
             only_grows,
             keeps_spelling: rules.keeps_spellings,
+            exempts_sort_keys: rules.exempts_sort_keys,
             takes_states: false,
         });
         all.collect()

@@ -83,6 +83,7 @@ impl Functions {
                     takes_states: false,
                     only_grows,
                     keeps_spelling: rules.keeps_spellings,
+                    exempts_sort_keys: rules.exempts_sort_keys,
                 }),
                 _ => None,
             };
