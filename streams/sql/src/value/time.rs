@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 pub(crate) use vltava_schemas::calendar::*;
 
-use super::arena::Writer;
+use super::arena::{Arena, Writer};
 use super::{Failure, Value};
 
 /// The time, if it is within the years 1 to 9999.
@@ -42,6 +42,18 @@ pub(crate) fn write_clock(micros: u64, out: &mut Writer<'_>) {
         out.push('.');
         out.push_digits(fraction, width);
     }
+}
+
+/// A time of day as PostgreSQL writes it, rounded to a multiple of `unit` microseconds and without its offset.
+/// Such texts are compared as their times are.
+pub(crate) fn full_clock<'a>(text: &str, unit: i64, arena: &'a Arena) -> Result<&'a str, Failure> {
+    let written = Written::parse(&format!("2000-01-01 {}", text.trim_ascii()));
+    let micros = written.and_then(|it| it.clock);
+    let micros =
+        micros.ok_or_else(|| Failure::new("the text is not a valid time in the form HH:MM:SS"))?;
+    let mut out = arena.writer();
+    write_clock(((micros + unit / 2) / unit * unit).unsigned_abs(), &mut out);
+    out.finish()
 }
 
 /// How far a zone's clock is ahead of UTC at an instant.

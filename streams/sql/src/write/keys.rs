@@ -115,7 +115,8 @@ fn equal_in<'a>(
         *digits = None;
     }
     if let Value::Text(_) = value {
-        return Ok(Some(to.apply(value, false, arena)?).filter(|it| !it.is_null()));
+        let cast = column.stored_form(to.apply(value, false, arena)?, arena)?;
+        return Ok(Some(cast).filter(|it| !it.is_null()));
     }
     // A number that is out of range equals no value.
     let is_try = matches!((to.to, value), (CastType::Integer(_), Value::Number(_)));

@@ -3,7 +3,7 @@
 //! Only writes apply it. A record of a producer is read as it is.
 
 use crate::ast::TypeName;
-use crate::value::time::{self, DAY, Written};
+use crate::value::time::{self, DAY, full_clock};
 use crate::value::{Arena, Failure, Value};
 
 /// The digits of a second that a timestamp has.
@@ -15,20 +15,23 @@ const ROUNDING_ORIGIN: i64 = time::days(2000, 1, 1) * DAY;
 pub(super) enum Restriction {
     /// The name of a type of texts, and its most characters.
     Length(&'static str, usize),
-    /// The text is a time of day.
-    Clock,
+    /// The text is a time of day. It is rounded to a multiple of `unit` microseconds.
+    Clock { unit: i64, keeps_offset: bool },
     /// A timestamp is rounded to a multiple of this many microseconds.
     Precision(i64),
 }
 
 impl Restriction {
     pub(super) fn of(declared: &TypeName) -> Option<Self> {
+        let unit = |digits: u32| 10_i64.pow(FRACTION_DIGITS.saturating_sub(digits));
         Some(match (declared.name.text.as_str(), declared.args.first().copied()) {
             ("varchar" | "character varying", Some(most)) => Self::Length("varchar", most as usize),
             ("char" | "character", most) => Self::Length("char", most.unwrap_or(1) as usize),
-            ("time" | "timetz", _) => Self::Clock,
+            (name @ ("time" | "timetz"), digits) => {
+                Self::Clock { unit: digits.map_or(1, unit), keeps_offset: name == "timetz" }
+            }
             ("timestamp" | "timestamptz", Some(digits @ ..FRACTION_DIGITS)) => {
-                Self::Precision(10_i64.pow(FRACTION_DIGITS - digits))
+                Self::Precision(unit(digits))
             }
             _ => return None,
         })
@@ -50,9 +53,13 @@ impl Restriction {
                     Err(Failure::new(format_args!("the text is too long for {name}({most})")))
                 }
             },
-            (Self::Clock, Value::Text(text)) => full_clock(text.trim_ascii())
-                .map(|it| Value::Text(arena.text(&it)))
-                .ok_or_else(|| Failure::new("the text is not a valid time in the form HH:MM:SS")),
+            (Self::Clock { unit, keeps_offset }, Value::Text(text)) => {
+                let clock = full_clock(text, unit, arena)?;
+                let is_clock = |it: char| matches!(it, '0'..='9' | ':' | '.' | ' ');
+                let offset =
+                    if keeps_offset { text.trim_ascii().trim_start_matches(is_clock) } else { "" };
+                Ok(Value::Text(arena.text(&format!("{clock}{offset}"))))
+            }
             (Self::Precision(unit), Value::Local(micros)) => round(micros, unit).map(Value::Local),
             (Self::Precision(unit), Value::Instant(micros)) => {
                 round(micros, unit).map(Value::Instant)
@@ -60,18 +67,6 @@ impl Restriction {
             _ => Ok(value),
         }
     }
-}
-
-/// Times are compared as texts, so each gets its seconds, and two digits in each part.
-fn full_clock(text: &str) -> Option<String> {
-    Written::parse(&format!("2000-01-01 {text}"))?;
-    let end = text.find(|it: char| !it.is_ascii_digit() && it != ':').unwrap_or(text.len());
-    let (clock, rest) = text.split_at(end);
-    let mut parts = clock.split(':');
-    let (hours, minutes) = (parts.next()?, parts.next()?);
-    // PostgreSQL takes two parts before a fraction for minutes and seconds.
-    let seconds = parts.next().or_else(|| (!rest.starts_with('.')).then_some("0"))?;
-    Some(format!("{hours:0>2}:{minutes:0>2}:{seconds:0>2}{rest}"))
 }
 
 fn round(micros: i64, unit: i64) -> Result<i64, Failure> {

@@ -35,6 +35,18 @@ impl TargetColumn {
     pub(super) fn fit<'a>(&self, value: Value<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
         self.restriction.map_or(Ok(value), |it| it.apply(value, arena))
     }
+
+    /// The form in which the column has a value that equals this one. Only a time of day has several forms.
+    pub(super) fn stored_form<'a>(
+        &self,
+        value: Value<'a>,
+        arena: &'a Arena,
+    ) -> Result<Value<'a>, Failure> {
+        let Some(Restriction::Clock { keeps_offset, .. }) = self.restriction else {
+            return Ok(value);
+        };
+        Restriction::Clock { unit: 1, keeps_offset }.apply(value, arena)
+    }
 }
 
 #[derive(Debug)]

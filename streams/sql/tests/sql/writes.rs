@@ -165,6 +165,10 @@ fn values_must_fit_the_declared_types() {
         ("time", "25:00:00", Err("22007")),
         ("time", "9:30", Ok("09:30:00")),
         ("time", "9:05:00", Ok("09:05:00")),
+        ("time", "09:30:00.500+02", Ok("09:30:00.5")),
+        ("time", "09:30:60.000", Ok("09:31:00")),
+        ("time(0)", "09:30:59.5", Ok("09:31:00")),
+        ("timetz", "9:30+02", Ok("09:30:00+02")),
         ("numeric(5, 1)", "9999.95", Err("22003")),
         ("numeric(5, 1)", "many", Err("22P02")),
         ("timetz", "banana", Err("22007")),
@@ -179,6 +183,14 @@ fn values_must_fit_the_declared_types() {
         let expected = expected.map(|it| format!(r#"{{"a":"{it}"}}"#));
         assert_eq!(row.map_err(|it| it.state.code()), expected, "{value} as {ty}");
     }
+}
+
+#[test]
+fn delete_finds_a_key_that_is_a_time_in_any_form() {
+    let mut cluster = Cluster::default();
+    cluster.declare("CREATE TABLE t (a time PRIMARY KEY)");
+    let key = |text: &str| records(&cluster, text, &[]).unwrap().remove(0).key;
+    assert_eq!(key("DELETE FROM t WHERE a = '9:30'"), key("INSERT INTO t VALUES ('09:30:00.0')"));
 }
 
 #[test]
