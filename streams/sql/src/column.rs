@@ -332,6 +332,8 @@ pub enum Modifier {
     Digits { precision: u32, scale: u32 },
     /// The text is a `varchar`, with its greatest length if it has one.
     Varying(Option<u32>),
+    /// The text is a `time`. Clients do not learn that.
+    Clock,
     /// The array is an `int2vector` of the catalog.
     Vector,
     /// The array is a `name[]` of the catalog.
@@ -346,6 +348,7 @@ impl Modifier {
                 Self::Digits { precision, scale: scale.first().copied().unwrap_or(0) }
             }
             ("varchar" | "character varying", length) => Self::Varying(length.first().copied()),
+            ("time", _) => Self::Clock,
             _ => Self::None,
         }
     }
@@ -373,7 +376,7 @@ impl Modifier {
         match self {
             Self::Digits { precision, scale } => ((precision << 16) + scale + 4) as i32,
             Self::Varying(Some(length)) => length.saturating_add(4).try_into().unwrap_or(i32::MAX),
-            Self::None | Self::Varying(None) | Self::Vector | Self::Names => -1,
+            Self::None | Self::Varying(None) | Self::Clock | Self::Vector | Self::Names => -1,
         }
     }
 }
@@ -390,7 +393,7 @@ impl Column {
             Modifier::Varying(_) => VARCHAR_OID,
             Modifier::Vector => INT2VECTOR_OID,
             Modifier::Names => NAME_ARRAY_OID,
-            Modifier::None | Modifier::Digits { .. } => self.ty.oid(),
+            Modifier::None | Modifier::Digits { .. } | Modifier::Clock => self.ty.oid(),
         }
     }
 }

@@ -21,6 +21,7 @@ pub(crate) mod inference;
 mod join;
 mod join_order;
 mod keys;
+mod literals;
 pub(crate) mod materialized;
 pub(crate) mod one_row;
 pub(crate) mod options;

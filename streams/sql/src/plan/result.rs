@@ -109,6 +109,7 @@ impl Binder<'_> {
         let (text, args) = match self.written_modifier(slot) {
             Modifier::Digits { precision, scale } => (text, vec![precision, scale]),
             Modifier::Varying(length) => ("varchar".to_owned(), length.into_iter().collect()),
+            Modifier::Clock => ("time".to_owned(), Vec::new()),
             Modifier::None | Modifier::Vector | Modifier::Names => (text, Vec::new()),
         };
         TypeName { name: Name { text, span }, args }

@@ -344,6 +344,7 @@ impl Scope for Names<'_, '_> {
         self.check_aggregate_is_inner(expr)?;
         self.note_comparison(expr);
         self.check_comparison(expr)?;
+        self.check_compared_literals(expr)?;
         self.binder.check_type_names(expr)?;
         let known = match self.grouped(expr)? {
             None => self.row_result(expr)?,
