@@ -28,6 +28,7 @@ pub(super) fn add(suite: &mut Suite) {
     let broker = &Shared::new(2, || Broker::start(options()));
     suite.add(random_writes_equal_postgresql).needs(&[Kind::Postgres.need()]).takes(6, 100);
     suite.add_with(broker, commit_fails_if_another_writer_was_first).takes(2, 30);
+    suite.add_with(broker, delete_counts_no_row_of_an_open_transaction);
     suite.add_with(broker, update_waits_for_the_rows_that_a_transaction_hides).takes(2, 30);
     suite.add_with(broker, update_keeps_other_fields_headers_and_key_bytes);
     suite.add_with(broker, statement_cannot_read_the_writes_of_its_transaction);
@@ -241,6 +242,21 @@ fn update_waits_for_the_rows_that_a_transaction_hides(broker: &Broker) -> Tested
     assert_eq!(outcome(&mut client, &format!("SET statement_timeout = 300; {update}")), "57014");
     producer.commit_transaction(TIMEOUT)?;
     assert_eq!(outcome(&mut client, &update), "4");
+    Ok(())
+}
+
+fn delete_counts_no_row_of_an_open_transaction(broker: &Broker) -> Tested {
+    let (_, mut client) = log_in(broker)?;
+    let topic = create_table(broker, &mut client)?;
+    let delete = |ids: &str| format!("DELETE FROM \"{topic}\" WHERE id IN ({ids})");
+    let producer = hold_row(broker, &topic, 1)?;
+    // These rows are committed, although the open transaction holds some of them back.
+    run(&mut client, &format!("INSERT INTO \"{topic}\" VALUES (3, 0), (4, 0), (5, 0), (6, 0)"))?;
+    assert_eq!(outcome(&mut client, &delete("2, 3, 4, 5, 6, 7")), "5");
+    let limited = format!("SET LOCAL statement_timeout = 300; {}", delete("1, 21"));
+    assert_eq!(outcome(&mut client, &limited), "57014");
+    producer.abort_transaction(TIMEOUT)?;
+    assert_eq!(outcome(&mut client, &delete("1, 21")), "1");
     Ok(())
 }
 
