@@ -19,7 +19,7 @@ use crate::catalog::Catalog;
 use crate::column::{Argument, ColumnType};
 use crate::compile::Plan;
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::{children, has};
+use crate::expr::{Aggregate, children, has};
 use crate::pg_catalog::names::without_schema;
 use crate::plan::has_row_call;
 use crate::plan::inference::is_assignable;
@@ -345,15 +345,20 @@ fn check_assigned(value: &Expr) -> Result<(), SqlError> {
             "a function that returns rows cannot be assigned",
             "call it in FROM, as in SET n = g FROM generate_series(1, 3) g",
         )
-    } else if has(value, |kind| matches!(kind, ExprKind::Call(call) if call.over.is_some())) {
+    } else if has(value, reads_other_rows) {
         (
-            "a window function cannot be assigned",
+            "an aggregate or a window function cannot be assigned",
             "compute it in a subquery in FROM, and join that by the key",
         )
     } else {
         return Ok(());
     };
     Err(SqlError::new(value.span, message, help).with_state(SqlState::FeatureNotSupported))
+}
+
+fn reads_other_rows(kind: &ExprKind) -> bool {
+    let ExprKind::Call(call) = kind else { return false };
+    call.over.is_some() || Aggregate::named(&call.name.text).is_some()
 }
 
 /// Whether a literal column may be a key of grouping sets, and so be NULL in some rows.
