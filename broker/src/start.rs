@@ -117,8 +117,8 @@ const ADVICE_KEEP: &str = "keep the data directory for now: most of the other no
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A port is in use, or this process may not use it.
-    #[error("cannot listen on {addr}: {source}")]
-    Listen { addr: SocketAddr, source: io::Error },
+    #[error("cannot listen on {addr}: {source}; {option} sets this address")]
+    Listen { option: &'static str, addr: SocketAddr, source: io::Error },
     /// Another broker uses the directory.
     #[error(transparent)]
     Lock(#[from] LockError),

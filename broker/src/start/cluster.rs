@@ -88,7 +88,10 @@ fn bind_now(
 ) -> Result<(Option<TcpListener>, String), StartError> {
     let address = address(&config.flags)?;
     check_links(config, policy, address)?;
-    let listener = address.map(listeners::listen_or_simulate).transpose()?;
+    let option =
+        if config.flags.cluster.listen_peers.is_some() { "--listen-peers" } else { "--peers" };
+    let listener =
+        address.map(|address| listeners::listen_or_simulate(option, address)).transpose()?;
     let own_address = own_address(&config.flags, listener.as_ref())?;
     Ok((listener, own_address))
 }

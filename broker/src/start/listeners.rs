@@ -34,7 +34,9 @@ pub(super) type Bound = (TcpListener, Arc<Listener>);
 pub(super) fn bind(config: &BrokerConfig, policy: &Policy) -> Result<Vec<Bound>, StartError> {
     let listeners = config.listeners().expect("they were checked with the other keys");
     let bound = |(index, mut of): (usize, Listener)| {
-        let socket = listen_or_simulate(of.listen)?;
+        let option =
+            if of.listen == config.flags.listen { "--listen" } else { "the setting listeners" };
+        let socket = listen_or_simulate(option, of.listen)?;
         // The port of `--advertise` leads to the first listener. The others share only its host.
         if let Some((host, _)) = config.flags.advertise.as_ref().filter(|_| index > 0) {
             let port = socket.local_addr().unwrap_or(of.listen).port();
@@ -227,12 +229,22 @@ fn connections_by_descriptors() -> usize {
     limit.map_or(usize::MAX, |limit| usize::try_from(limit / 8 * 3).unwrap_or(usize::MAX))
 }
 
-/// Listens for Kafka clients or for nodes, which are all that the simulator has.
-pub(super) fn listen_or_simulate(addr: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind_with(addr, listener::bind)
-        .map_err(|source| StartError::Listen { addr, source })
+/// Listens for Kafka clients or for nodes, which are all that the simulator has. `option` has set the
+/// address.
+pub(super) fn listen_or_simulate(
+    option: &'static str,
+    addr: SocketAddr,
+) -> Result<TcpListener, StartError> {
+    TcpListener::bind_with(addr, listener::bind).map_err(|source| StartError::Listen {
+        option,
+        addr,
+        source,
+    })
 }
 
-pub(super) fn listen(addr: SocketAddr) -> Result<tokio::net::TcpListener, StartError> {
-    listener::bind(addr).map_err(|source| StartError::Listen { addr, source })
+pub(super) fn listen(
+    option: &'static str,
+    addr: SocketAddr,
+) -> Result<tokio::net::TcpListener, StartError> {
+    listener::bind(addr).map_err(|source| StartError::Listen { option, addr, source })
 }

@@ -40,12 +40,14 @@ impl Pages {
         tls: Option<Arc<ListenerTls>>,
     ) -> Result<([Option<TcpListener>; 4], Stage), StartError> {
         let flags = &config.flags;
-        let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
+        let listen = |option: &'static str, address: Option<SocketAddr>| {
+            address.map(|address| listeners::listen(option, address)).transpose()
+        };
         let sockets = [
-            listen(flags.admin)?,
-            listen(flags.http)?,
-            listen(flags.registry)?,
-            listen(flags.postgres)?,
+            listen("--admin", flags.admin)?,
+            listen("--http", flags.http)?,
+            listen("--registry", flags.registry)?,
+            listen("--postgres", flags.postgres)?,
         ];
         config.flags.admin = sockets[0].as_ref().and_then(|socket| socket.local_addr().ok());
         let stage = Stage::start(sockets[0].as_ref(), config, tls).map_err(StartError::Thread)?;

@@ -116,7 +116,10 @@ fn rejected(arguments: &[&str], cause: &str) -> Tested {
     let scratch = paths::fresh("rejected")?;
     let data_dir = scratch.path().join("data");
     let data = data_dir.to_str().ok_or("paths are UTF-8 here")?;
-    let mut all = vec!["serve", "--data-dir", data, "--admin", "off"];
+    let mut all = vec!["serve", "--data-dir", data];
+    if !arguments.contains(&"--admin") {
+        all.extend(["--admin", "off"]);
+    }
     if !arguments.contains(&"--listen") {
         all.extend(["--listen", "127.0.0.1:0"]);
     }
@@ -199,7 +202,13 @@ fn one_variable_selects_the_cluster_of_all_commands() -> Tested {
 fn port_in_use_is_named() -> Tested {
     let taken = TcpListener::bind("127.0.0.1:0")?;
     let address = taken.local_addr()?.to_string();
-    rejected(&["--listen", &address], &address)
+    rejected(&["--listen", &address], &address)?;
+    for option in ["--listen", "--admin", "--http", "--registry", "--postgres", "--listen-peers"] {
+        rejected(&[option, &address], &format!("; {option} sets this address"))?;
+    }
+    rejected(&["--peers", &format!("1={address}")], "; --peers sets this address")?;
+    let listeners = format!("listeners=PLAINTEXT://{address}");
+    rejected(&["--set", &listeners], "; the setting listeners sets this address")
 }
 
 /// Two brokers in one directory would overwrite each other's files.
