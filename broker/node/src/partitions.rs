@@ -578,7 +578,9 @@ impl Partitions {
         let now = if is_right { now } else { Timestamp(0) };
         for partition in self.all() {
             partition.save_applied();
-            if let Some(offset) = partition.apply_retention(now) {
+            if let Some(offset) =
+                partition.apply_retention(now).or_else(|| partition.follow_log_start())
+            {
                 tracing::info!(partition = %partition.tp(), %offset, "retention advances the log start offset");
             }
         }

@@ -468,6 +468,12 @@ impl Peers {
         !self.full.read().contains(&node)
     }
 
+    /// Whether another node that is alive has reported a full or slow disk.
+    pub fn is_any_other_full(&self) -> bool {
+        let full = self.full.read().clone();
+        full.into_iter().any(|node| node != self.own_id && self.is_alive(node))
+    }
+
     /// Completes once this node is known to run on an older copy of its data.
     pub fn is_old_copy(&self) -> impl Future<Output = bool> + Send + use<> {
         let mut is_old_copy = self.is_old_copy.subscribe();

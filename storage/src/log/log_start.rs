@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use vltava_protocol::ids::Offset;
 
-use super::{PartitionLog, best_effort, log_start_forgotten};
+use super::{PartitionLog, best_effort, log_start_forgotten, newest_snapshot};
 use crate::flush::FlushItem;
 use crate::ids::LogIndex;
 use crate::paths::index_file_name;
@@ -30,6 +30,35 @@ impl PartitionLog {
             }
         }
         self.advance_floor();
+    }
+
+    /// Applies a log start that the leader has committed, before this log has its entry: on a full disk, the
+    /// batches before that entry may not fit. Only whole segments whose batches are all applied are deleted,
+    /// so the start stays within what survives a crash. Returns the new start, if it has changed.
+    ///
+    /// A log with remote segments ignores this, because its start decides which uploads it accepts.
+    pub fn follow_log_start(&mut self, committed_start: Offset) -> Option<Offset> {
+        if self.remote.index.was_used() {
+            return None;
+        }
+        let applied = self.state.vote.commit;
+        let ends = self.segments.iter().map(|segment| segment.index.read().end());
+        let offset = ends
+            .take_while(|end| end.offset <= committed_start && end.index <= applied.next())
+            .last()?
+            .offset;
+        let has_moved = offset > self.state.log_start.offset;
+        if !has_moved && !self.is_deletion_blocked {
+            return None;
+        }
+        // The segments that a producer snapshot covers go first, because there may be no space for another.
+        if let Ok(Some((covered, _))) =
+            newest_snapshot(&self.disk, &self.dir, &self.epochs, applied)
+        {
+            self.apply_log_start(covered, offset);
+        }
+        self.apply_log_start(applied, offset);
+        has_moved.then_some(offset)
     }
 
     /// Deletes whole segments before the log start, up to the last applied one, and those that the compacted

@@ -22,8 +22,9 @@ pub fn start(kernel: &Arc<Kernel>) {
     supervisor.run("check its limits", kernel, |kernel, _| warn_of_ignored_limits(kernel));
 }
 
-/// Applies retention every `log.retention.check.interval.ms`, and more often while the disk is full. Also
-/// retries what has failed, which may need the space that retention has freed.
+/// Applies retention every `log.retention.check.interval.ms`, and more often while the disk of any node is
+/// full: that node gives up its leaderships, and only leaders apply retention. Also retries what has failed,
+/// which may need the space that retention has freed.
 async fn run_retention(kernel: Arc<Kernel>, watchdog: Watchdog) {
     let every = Duration::from_millis(kernel.config.log_retention_check_interval_ms.unsigned_abs());
     let mut checks = interval(every);
@@ -40,7 +41,7 @@ async fn run_retention(kernel: Arc<Kernel>, watchdog: Watchdog) {
         let kernel = Arc::clone(&kernel);
         let watchdog = watchdog.clone();
         blocking(move || {
-            if is_due || was_full {
+            if is_due || was_full || kernel.peers.is_any_other_full() {
                 // A new start would begin with retention again, and so never reach the retries.
                 watchdog.survive(|| apply_retention(&kernel, every));
             }

@@ -128,6 +128,26 @@ impl Partition {
         }
     }
 
+    /// On a follower whose disk is full: deletes the segments before the log start that the leader has
+    /// announced. Returns the new start, if it has changed. See
+    /// [`PartitionLog::follow_log_start`](vltava_storage::log::PartitionLog::follow_log_start).
+    pub(crate) fn follow_log_start(&self) -> Option<Offset> {
+        // The later records of an internal topic replace the deleted ones, and this replica may lack them.
+        if !self.append_quota.is_exhausted()
+            || self.is_internal()
+            || self.config().remote_storage_enable
+        {
+            return None;
+        }
+        let leader = self.peers.leaders.get(self.topic_id(), self.identity.tp.partition)?;
+        self.drive(|replica, _| {
+            if replica.leading().is_some() || replica.log()?.epochs().last() > leader.epoch {
+                return None;
+            }
+            replica.with_log(|log| log.follow_log_start(leader.log_start_offset))?
+        })
+    }
+
     /// Whether this node leads, and the group has exactly the members that `image` specifies. False until
     /// this partition has applied that image, as it may still be moving to an older target.
     pub fn is_as_targeted(&self, image: &PartitionImage) -> bool {

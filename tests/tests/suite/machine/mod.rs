@@ -46,6 +46,11 @@ pub(super) fn add(suite: &mut Suite) {
         .takes(20, 10);
     suite.add(space::read_only_file_system_loses_nothing).needs(&[Need::Mounts]).takes(20, 10);
     suite.add(space::retention_frees_a_full_disk).needs(&[Need::Mounts]).takes(20, 10);
+    suite
+        .add(space::retention_frees_the_full_disk_of_a_follower)
+        .needs(&[Need::Mounts])
+        .takes(30, 20)
+        .extended();
     suite.add(space::deleting_a_topic_frees_a_full_disk).needs(&[Need::Mounts]).takes(20, 10);
     suite.add(space::groups_work_after_a_full_disk).needs(&[Need::Mounts]).takes(20, 10);
     suite.add(crash::acknowledged_records_survive_sigkill).takes(15, 60);

@@ -4,8 +4,8 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, RawClient, Tested, Volume, eventually, http, load, now_ms,
-    process, requests,
+    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Tested, Volume, eventually, http, load,
+    now_ms, process, requests,
 };
 
 use super::{STORAGE_ERROR, TIMEOUT, health, produce};
@@ -129,6 +129,53 @@ pub(crate) fn retention_frees_a_full_disk() -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     eventually("there is space again", || Ok(produce(&mut client, &topic, 900_000)?.is_ok()))?;
     eventually("all is well", || Ok(health(&broker)?.is_empty()))
+}
+
+/// A follower with a full disk has fallen behind, so it cannot append the entry that moves the log start.
+/// Its leader has space, and would apply retention only after an hour.
+pub(crate) fn retention_frees_the_full_disk_of_a_follower() -> Tested {
+    let volume = Volume::tmpfs(160 << 20)?;
+    let data = volume.path().join("data");
+    let mut cluster = Cluster::start_with(BINARY, 3, |options: BrokerOptions, node| {
+        let options = options.set("log.retention.check.interval.ms", "3600000");
+        if node == 3 { options.data_dir(&data) } else { options }
+    })?;
+    let mut client = RawClient::connect(&cluster.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "behind", 1, &[("segment.bytes", "4194304")])?;
+    let write = |cluster: &Cluster, count: usize| {
+        (0..count).try_for_each(|_| {
+            cluster.await_that(|cluster| {
+                let mut leader = requests::leader(&cluster.bootstrap(), &topic, 0)?;
+                Ok(produce(&mut leader, &topic, 900_000)?.ok().map(drop))
+            })
+        })
+    };
+    write(&cluster, 50)?;
+    cluster.await_in_sync(&topic, 3)?;
+    volume.fill()?;
+    // These records take more than the reserve.
+    write(&cluster, 15)?;
+    cluster.await_in_sync(&topic, 2)?;
+    // The leader keeps the records that the follower lacks, so it offers no snapshot.
+    let mut alter = vltava();
+    alter.args(["topic", "alter", &topic, "--config", "retention.bytes=16000000"]);
+    process::succeed(alter.args(["--bootstrap", cluster.brokers()[0].bootstrap()]), b"", TIMEOUT)?;
+    cluster.await_in_sync(&topic, 3)?;
+    eventually("all is well", || Ok(health(&cluster.brokers()[2])?.is_empty()))?;
+
+    // After a crash, the follower can lead, and its log has the same bounds.
+    let start = requests::offset(&cluster.bootstrap(), &topic, 0, -2)?;
+    let end = requests::offset(&cluster.bootstrap(), &topic, 0, -1)?;
+    cluster.node(3).kill9()?;
+    cluster.restart(&[3])?;
+    cluster.reassign(&topic, &[3])?;
+    let mut leader = requests::leader(&cluster.bootstrap(), &topic, 0)?;
+    let fetched = requests::fetch(&mut leader, &topic, start)?;
+    assert_eq!(
+        (fetched.error_code, fetched.log_start_offset, fetched.high_watermark),
+        (0, start, end)
+    );
+    Ok(())
 }
 
 /// Nothing expires, so an operator has to delete something. A deletion changes the metadata, which also needs
