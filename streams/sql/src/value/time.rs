@@ -44,8 +44,8 @@ pub(crate) fn write_clock(micros: u64, out: &mut Writer<'_>) {
     }
 }
 
-/// A time of day as PostgreSQL writes it, rounded to a multiple of `unit` microseconds and without its offset.
-/// Such texts are compared as their times are.
+/// A time of day as PostgreSQL writes it, rounded to a multiple of `unit` microseconds and without its
+/// offset. Such texts are compared as their times are.
 pub(crate) fn full_clock<'a>(text: &str, unit: i64, arena: &'a Arena) -> Result<&'a str, Failure> {
     let written = Written::parse(&format!("2000-01-01 {}", text.trim_ascii()));
     let micros = written.and_then(|it| it.clock);
