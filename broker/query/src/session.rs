@@ -39,7 +39,7 @@ use crate::FrontEnd;
 
 /// How long a query or a sample waits for earlier ones to end.
 pub(super) const ADMISSION_WAIT: Duration = Duration::from_secs(20);
-/// The same for an optional check, and for the permit of `EMIT CHANGES`, which is free once a client has left.
+/// The same for an optional check. `EMIT CHANGES` waits this long for the permit of a client that has left.
 pub(super) const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
 pub(super) const SAMPLES_PER_QUERY: usize = 4;
