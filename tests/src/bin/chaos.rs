@@ -12,9 +12,9 @@
 //! chaos --disasters              more faults than replication tolerates, and an operator who follows advice
 //! ```
 //!
-//! If `VLTAVA_TEST_SECOND_BINARY` names a binary of release 1.1, or else `VLTAVA_TEST_FIRST_BINARY` one of 1.0,
-//! `--upgrade` goes from that to this build or to `--binary`. Otherwise it goes from this build to a version
-//! that only the tests support.
+//! If `VLTAVA_TEST_SECOND_BINARY` names a binary of release 1.1, or else `VLTAVA_TEST_FIRST_BINARY` one of
+//! 1.0, `--upgrade` goes from that to this build or to `--binary`. Otherwise it goes from this build to a
+//! version that only the tests support.
 //!
 //! Each round has a new cluster and the next seed. It grows to five nodes and back: from one node with an odd
 //! seed, and with an even one from three, whose links are also cut.

@@ -31,8 +31,8 @@ fn check(mut samples: Samples, file: &str, dialect: u16) {
     };
     cluster.create("a");
     cluster.create("b");
-    // Each line has the name, the options and the query of a pipeline, or declares a table for the next lines.
-    // The name of a materialized view begins with `view-`.
+    // Each line has the name, the options and the query of a pipeline, or declares a table for the next
+    // lines. The name of a materialized view begins with `view-`.
     let pipelines = std::fs::read_to_string(format!("tests/sql/{file}")).unwrap();
     for line in pipelines.lines() {
         if line.starts_with("CREATE TABLE") {
