@@ -109,6 +109,7 @@ fn small_static_program_packs_to_valid_and_reproducible_files() -> Tested {
 
 fn scripts_pass_shellcheck() -> Tested {
     let scripts = [
+        "../../.cargo/protoc",
         "../../benches/measure",
         "../../benches/namespaces",
         "../fixtures/pack",
