@@ -15,6 +15,8 @@ use vltava_node::background::rollout;
 
 use crate::start::{RunningNode, StartError};
 
+mod hangup;
+
 /// A SIGINT within this time repeats the first signal, as with `timeout --signal INT`.
 const REPEAT_MAX: Duration = Duration::from_millis(250);
 
@@ -35,7 +37,7 @@ impl StopSignals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             // Under `nohup`, SIGHUP is ignored, and must remain so.
-            hangup: (!is_hangup_ignored()).then(|| signal(SignalKind::hangup())).transpose()?,
+            hangup: (!hangup::is_ignored()).then(|| signal(SignalKind::hangup())).transpose()?,
         })
     }
 
@@ -116,14 +118,6 @@ async fn await_safe_stop(running: &RunningNode, signals: &mut StopSignals, timeo
         () = signals.interrupted_again() => "SIGINT",
     };
     tracing::warn!("{cause}: stopping although partitions may become unavailable");
-}
-
-/// Whether the process was started with SIGHUP ignored, as by `nohup`. Only Linux reports this.
-fn is_hangup_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask & 1 << (Number::HUP.as_raw() - 1) != 0)
 }
 
 /// Notifies the service manager, if there is one (`sd_notify(3)`).

@@ -20,10 +20,11 @@ const FUNCTION_LINES_MAX: usize = 100;
 /// The crates.
 const CRATES: [&str; 6] = ["benches", "broker", "protocol", "storage", "streams", "tests"];
 /// The only files with unsafe code.
-const UNSAFE_FILES: [&str; 5] = [
+const UNSAFE_FILES: [&str; 6] = [
     "broker/cli/src/allocator.rs",
     "broker/cli/src/name_lookup.rs",
     "broker/client/src/net/disconnector.rs",
+    "broker/src/process/hangup.rs",
     "storage/src/disk/mapped.rs",
     "tests/src/bin/simulate_nodes/system.rs",
 ];
@@ -243,6 +244,7 @@ fn platform_is_selected_once_per_crate() {
         "storage/src/disk.rs",
         "streams/port/src/lib.rs",
         "streams/src/lib.rs",
+        "tests/kit/src/child.rs",
     ];
     check_words(&["target_os"], |path| is_tidy(path) || choices.contains(&path));
 }
