@@ -203,9 +203,15 @@ pub(crate) fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit }).is_ok();
     let is_few = limit.current.is_some_and(|current| current < DESCRIPTORS_OF_MACOS);
-    if !raise(limit.maximum) && is_few && !raise(Some(DESCRIPTORS_OF_MACOS)) {
+    if !raise(Some(open_files_max(limit))) && is_few && !raise(Some(DESCRIPTORS_OF_MACOS)) {
         tracing::warn!("cannot raise the limit of open files");
     }
+}
+
+/// The limit of open files to ask for. macOS may accept "unlimited", but then applies a limit that it does
+/// not report. A node must know its limit, to divide it between files and connections.
+fn open_files_max(limit: Rlimit) -> u64 {
+    limit.maximum.unwrap_or(limit.current.unwrap_or(0).max(DESCRIPTORS_OF_MACOS))
 }
 
 async fn serve(
@@ -407,6 +413,18 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn limit_of_open_files_is_raised_to_a_finite_one() {
+        for (current, maximum, expected) in [
+            (Some(1024), Some(4096), 4096),
+            (Some(256), None, DESCRIPTORS_OF_MACOS),
+            (None, None, DESCRIPTORS_OF_MACOS),
+            (Some(60_000), None, 60_000),
+        ] {
+            assert_eq!(open_files_max(Rlimit { current, maximum }), expected);
+        }
+    }
 
     #[test]
     fn addresses_are_parsed() {
