@@ -246,7 +246,9 @@ async fn wildcard_listener_advertises_the_dialed_address() {
     let config = Config::new().listen("0.0.0.0:0");
     let broker = Broker::start_async(config).await.unwrap();
     let port = broker.kafka_addr().port();
-    for host in ["127.0.0.1", "127.0.0.2"] {
+    // macOS has only one loopback address.
+    let second = Some("127.0.0.2").filter(|host| std::net::TcpListener::bind((*host, 0)).is_ok());
+    for host in std::iter::once("127.0.0.1").chain(second) {
         let mut client = Client::connect(&format!("{host}:{port}"), LIMIT).await.unwrap();
         let nodes = client.cluster(Some(&[]), false).await.unwrap().nodes;
         assert_eq!((&*nodes[0].host, nodes[0].port), (host, port));

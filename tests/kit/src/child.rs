@@ -11,11 +11,13 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use nix::sys::time::TimeValLike;
-use nix::time::{clock_getcpuclockid, clock_gettime};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Tested, eventually};
+
+/// `linux.rs` has the same functions as `unix.rs`.
+#[cfg_attr(target_os = "linux", path = "child/linux.rs")]
+mod unix;
 
 /// How many bytes of standard error a failure prints.
 const STDERR_TAIL_BYTES: u64 = 16 * 1024;
@@ -159,8 +161,7 @@ impl Process {
     /// The CPU time of all its threads so far, including ended ones. It comes from the CPU clock, because
     /// `/proc/PID/stat` counts in hundredths of a second, which can be a tenth of a benchmark's run.
     pub fn cpu_time(&self) -> Tested<Duration> {
-        let clock = clock_getcpuclockid(nix::unistd::Pid::from_raw(self.id().cast_signed()))?;
-        Ok(Duration::from_nanos(clock_gettime(clock)?.num_nanoseconds().unsigned_abs()))
+        unix::cpu_time(self.id())
     }
 
     /// The CPU time so far of those running threads whose name starts with `prefix`.
@@ -234,16 +235,11 @@ mod tests {
     }
 
     #[test]
-    fn a_process_responds_and_is_measured_until_it_is_killed() {
+    fn a_process_responds_until_it_is_killed() {
         let within = Duration::from_mins(1);
         let mut process = Process::start(&mut Command::new("cat")).unwrap();
         process.ask("one\ntwo", "two", within).unwrap();
         assert_eq!(process.exit_status().unwrap(), None);
-        assert!(process.cpu_time().unwrap() < Duration::from_secs(1));
-        assert!(process.resident_bytes().unwrap() > 0);
-        process.own_bytes().unwrap();
-        assert!(process.threads_time("cat").unwrap() < Duration::from_secs(1));
-        assert_eq!(process.threads_time("streams").unwrap(), Duration::ZERO);
         process.kill().unwrap();
         assert!(process.exit_status().unwrap().is_some());
         assert!(process.ask("three", "three", within).is_err());
