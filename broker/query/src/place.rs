@@ -22,8 +22,8 @@ use super::session::{ADMISSION_WAIT, SAMPLES_PER_QUERY, SHORT_ADMISSION_WAIT, Se
 const IDLE_BYTES: usize = 256 << 10;
 /// Idle queries leave one part in this many of a user's memory for sessions to prepared statements.
 const STATEMENTS_PART: usize = 4;
-/// How long `EMIT CHANGES` queues for its memory at a time, and so can delay a small write of its user.
-const QUEUE_TIME_MAX: Duration = Duration::from_millis(50);
+/// How often `EMIT CHANGES` asks for its memory.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Allows a query to run until it is dropped.
 pub(super) struct QueryPlace {
@@ -117,7 +117,17 @@ impl QueryPlace {
         let pool = session.access().memory(Use::Queries);
         let mut report_at = Some(Instant::now() + SHORT_ADMISSION_WAIT);
         let memory = loop {
-            if let Ok(memory) = session.wait(timeout(QUEUE_TIME_MAX, pool.acquire(self.bytes)))? {
+            let limit = match pool.try_reserve(self.bytes) {
+                Ok(memory) => break memory,
+                Err(limit) => limit,
+            };
+            // A reservation in the queue takes all free memory, so a running write that needs more would
+            // fail. It therefore queues only to make a stalled query give way.
+            if !session.capacity.has_stalled(limit) {
+                session.sleep(RETRY_PAUSE)?;
+            } else if let Ok(memory) =
+                session.wait(timeout(RETRY_PAUSE, pool.acquire(self.bytes)))?
+            {
                 break memory;
             }
             if report_at.take_if(|at| *at <= Instant::now()).is_some() {

@@ -105,5 +105,9 @@ fn smallest_node_runs_a_query_beside_changes_and_cursors() -> Tested {
     }
     assert_eq!(code(client.batch_execute("FETCH ALL FROM again")), "53000");
     assert_eq!(run(&mut client, "FETCH ALL FROM small")?.len(), 299);
+
+    // While the changes wait for this write, they leave it the memory for its rows.
+    run(&mut client, "CREATE TABLE notes (id integer PRIMARY KEY, note text)")?;
+    run(&mut client, "INSERT INTO notes SELECT id, repeat('x', 3000 + id) FROM t")?;
     Ok(())
 }
