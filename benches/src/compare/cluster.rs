@@ -66,7 +66,7 @@ const ROWS: [(&str, &str, &str); 6] = [
 /// Runs the parts that `options` select, and prints a table for each.
 pub(super) fn run(options: &Options, vltava: &Path) -> Result<(), BenchError> {
     if options.selects(BASICS) {
-        basics(vltava)?;
+        basics(options, vltava)?;
     }
     if options.selects(SMALL_BATCHES) {
         small_batches::run(options, vltava)?;
@@ -77,14 +77,18 @@ pub(super) fn run(options: &Options, vltava: &Path) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Measures Kafka and Vltava with the same guarantees.
-fn basics(vltava: &Path) -> Result<(), BenchError> {
-    let of_kafka = measure(&mut Nodes::start(Kind::Kafka, vltava)?)?;
+/// Measures Vltava, and Kafka with the same guarantees unless `--on` omits it.
+fn basics(options: &Options, vltava: &Path) -> Result<(), BenchError> {
+    let on_kafka = || measure(&mut Nodes::start(Kind::Kafka, vltava)?);
+    let of_kafka = options.runs_on(Kind::Kafka).then(on_kafka).transpose()?;
     let of_vltava = measure(&mut Nodes::start(Kind::PageCache, vltava)?)?;
     println!("| three nodes, three replicas | Kafka | Vltava page-cache | ratio | asked |");
     println!("| --- | --- | --- | --- | --- |");
-    for ((name, unit, bar), (kafka, vltava)) in ROWS.iter().zip(of_kafka.iter().zip(&of_vltava)) {
-        println!("| {name}, {unit} | {kafka:.2} | {vltava:.2} | {:.2} | {bar} |", vltava / kafka);
+    for (at, ((name, unit, bar), vltava)) in ROWS.iter().zip(of_vltava).enumerate() {
+        let [kafka, ratio] = of_kafka
+            .map(|figures| [figures[at], vltava / figures[at]].map(|it| format!("{it:.2}")))
+            .unwrap_or_default();
+        println!("| {name}, {unit} | {kafka} | {vltava:.2} | {ratio} | {bar} |");
     }
     let nodes = Nodes::start(Kind::PageCache, vltava)?;
     let idle = nodes.idle("many", 10_000)?;
@@ -225,7 +229,7 @@ impl Nodes {
         Ok((BYTES as f64 / 1e6 / wall.as_secs_f64(), cpu_time.as_secs_f64() / gibibytes))
     }
 
-    /// Returns the median and the 99th percentile of the acknowledgment latency at a fixed rate, in
+    /// Returns the median and the 99th percentile of the acknowledgement latency at a fixed rate, in
     /// milliseconds.
     fn latency(&self) -> Result<(f64, f64), BenchError> {
         let acks = driver::paced(&self.bootstrap(), "first", RATE, PACED_SECONDS)?;
@@ -235,7 +239,7 @@ impl Nodes {
         Ok((quantile(50), quantile(99)))
     }
 
-    /// Returns the median time from killing a leader to the acknowledgment of a record that was sent
+    /// Returns the median time from killing a leader to the acknowledgement of a record that was sent
     /// afterwards.
     fn failover(&mut self) -> Result<f64, BenchError> {
         self.create("led", 1)?;

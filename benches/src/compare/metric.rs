@@ -23,7 +23,7 @@ pub(crate) enum Metric {
     BareOut,
     /// The ratio of the broker's [`Metric::ConsumedCost`] to [`Metric::BareOut`].
     ConsumedOverBare,
-    /// The median latency of the acknowledgments at a fixed rate.
+    /// The median latency of the acknowledgements at a fixed rate.
     AckP50,
     /// The 99th percentile of it.
     AckP99,
@@ -41,13 +41,13 @@ pub(crate) enum Metric {
     ReceivedP99,
     /// The 99.9th percentile of it.
     ReceivedP999,
-    /// The 99.9th percentile of the acknowledgment latency of a thread that only responds.
+    /// The 99.9th percentile of the acknowledgement latency of a thread that only responds.
     BareP999,
     /// The time to write and sync one request's bytes at the same rate, 99th percentile.
     FlushRoundP99,
     /// The ratio of [`Metric::AckP99`] to [`Metric::FlushRoundP99`].
     AckRounds,
-    /// The 99th percentile of the acknowledgment latency of a thread that writes and syncs each request
+    /// The 99th percentile of the acknowledgement latency of a thread that writes and syncs each request
     /// first.
     BareSyncedP99,
     /// The CPU time of the broker per thousand records at a fixed rate.
@@ -70,7 +70,7 @@ pub(crate) enum Metric {
     StreamedBrokerCost,
     /// The pipeline's part of [`Metric::StreamedCost`].
     StreamedPipelineCost,
-    /// The time from the acknowledgment of a record to the receipt of the result for it, median.
+    /// The time from the acknowledgement of a record to the receipt of the result for it, median.
     ReadableP50,
     /// The 99th percentile of it.
     ReadableP99,
@@ -264,7 +264,7 @@ impl Metric {
         match self {
             Self::ReadableP99 => Some((Kind::Pipeline, Bar::AtMost(5.0))),
             Self::ConsumedOverBare => Some((Kind::PageCache, Bar::AtMost(1.3))),
-            // An acknowledgment waits for the round in progress, and for its own.
+            // An acknowledgement waits for the round in progress, and for its own.
             Self::AckRounds => Some((Kind::Fsync, Bar::AtMost(2.0))),
             _ => None,
         }

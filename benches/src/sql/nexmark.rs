@@ -26,9 +26,9 @@ const WARM_UP_PARTS_MAX: usize = 8;
 /// The counterpart of Flink's mini-batches.
 const LATEST: &str = "latest";
 const WARMING: &str = " (warming)";
-/// The queries that run in both configurations of Flink despite `--quick`. q20 is faster without mini-batches,
-/// and q3 and q8 may gain from a second run, because each is the first with its kind of join. For the
-/// untrained queries, the better configuration is unknown.
+/// The queries that run in both configurations of Flink despite `--quick`. q20 is faster without
+/// mini-batches, and q3 and q8 may gain from a second run, because each is the first with its kind of join.
+/// For the untrained queries, the better configuration is unknown.
 const IN_BOTH_CONFIGURATIONS: [&str; 5] = ["q3", "q8", "q20", "contacts", "turnover"];
 
 /// The compared systems, with their names. The configurations of Flink come first.

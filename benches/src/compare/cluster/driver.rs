@@ -1,5 +1,5 @@
 //! The two loads of librdkafka for a cluster: as fast as possible, and at a fixed rate. Both use `acks=all`,
-//! and return every acknowledgment. The value of each record starts with the record's number.
+//! and return every acknowledgement. The value of each record starts with the record's number.
 
 use std::mem;
 use std::sync::{Mutex, MutexGuard};
@@ -25,12 +25,12 @@ pub(super) struct Ack {
     pub(super) number: u64,
     pub(super) partition: i32,
     pub(super) offset: i64,
-    /// When the record was due, and when its acknowledgment arrived.
+    /// When the record was due, and when its acknowledgement arrived.
     pub(super) due: Instant,
     pub(super) at: Instant,
 }
 
-/// Produces large records as fast as possible. Also returns the time until the last acknowledgment.
+/// Produces large records as fast as possible. Also returns the time until the last acknowledgement.
 pub(super) fn flood(
     bootstrap: &str,
     topic: &str,
@@ -108,14 +108,14 @@ pub(super) fn number_of(value: &[u8], bytes: usize) -> Option<u64> {
     is_intact.then(|| u64::from_be_bytes(*number))
 }
 
-/// Waits for all acknowledgments. Fails if a record did not get one.
+/// Waits for all acknowledgements. Fails if a record did not get one.
 fn finish(producer: &BaseProducer<Acks>) -> Result<Vec<Ack>, BenchError> {
     producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
     producer.context().check()?;
     Ok(mem::take(&mut *producer.context().acks()))
 }
 
-/// The acknowledgments that a producer has received, and its first failure.
+/// The acknowledgements that a producer has received, and its first failure.
 #[derive(Default)]
 pub(super) struct Acks {
     acks: Mutex<Vec<Ack>>,

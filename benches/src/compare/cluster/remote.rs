@@ -2,7 +2,7 @@
 //! `compare --cluster`.
 //!
 //! Each load gets a new topic with a random name. No other topic is written, read or deleted. A load has
-//! figures only if each acknowledged record is read back from the offset in its acknowledgment.
+//! figures only if each acknowledged record is read back from the offset in its acknowledgement.
 
 use clap::{Args, value_parser};
 use vltava_kit::requests::unique;
@@ -16,7 +16,7 @@ use crate::compare::loads::open_loop::{
 };
 use crate::error::BenchError;
 
-/// The cluster, and the size of the loads. The limits bound the memory for the acknowledgments.
+/// The cluster, and the size of the loads. The limits bound the memory for the acknowledgements.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// The addresses of the cluster, without TLS and without a login.
@@ -86,7 +86,7 @@ impl Options {
         Err(BenchError::Kit(failures.join("; ")))
     }
 
-    /// Runs a load with values of this size on a new topic, and checks its acknowledgments. The topic is
+    /// Runs a load with values of this size on a new topic, and checks its acknowledgements. The topic is
     /// deleted afterwards. After a failure it stays, so that it can be examined.
     fn checked<T>(
         &self,

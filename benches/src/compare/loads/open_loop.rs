@@ -5,7 +5,7 @@
 //! stalls, all records that were due during the stall are slow, not only one. This avoids coordinated
 //! omission. Meanwhile, a consumer waits at the end of the log. Each record that it receives contains its
 //! number. If there is a pipeline, the consumer waits at the end of the pipeline's output, and the latency is
-//! the time from a record's acknowledgment until the consumer receives the result for it.
+//! the time from a record's acknowledgement until the consumer receives the result for it.
 //!
 //! Baselines show how much of the latency comes from the machine: the same schedule against a thread that
 //! only responds or, for a broker that syncs first, a thread that only writes, syncs and responds. For the
@@ -120,7 +120,7 @@ impl OpenLoop {
         };
         let (samples, stolen) = match self.through {
             None => {
-                // With `acks=1` no acknowledgment waits for a sync.
+                // With `acks=1` no acknowledgement waits for a sync.
                 let waits_for_sync = target.kind() == Kind::Fsync && self.acks == ACKS_ALL;
                 let mut rounds = empty_histogram();
                 if waits_for_sync {
@@ -139,9 +139,9 @@ impl OpenLoop {
                 if waits_for_sync {
                     self.add_rounds(cx, target.dir(), &mut rounds)?;
                     let round = milliseconds(&rounds, 0.99);
-                    let acknowledgment = milliseconds(&latencies.acknowledgments(), 0.99);
+                    let acknowledgement = milliseconds(&latencies.acknowledgements(), 0.99);
                     samples.push(Sample(Metric::FlushRoundP99, round));
-                    samples.push(Sample(Metric::AckRounds, acknowledgment / round));
+                    samples.push(Sample(Metric::AckRounds, acknowledgement / round));
                     let seconds = cx.scale.seconds as u32;
                     let mut service = SyncedEcho::new(target.dir(), &source)?;
                     let bare = self.bare(&mut service, &source, seconds)?;
@@ -175,7 +175,7 @@ impl OpenLoop {
         Ok((samples, stolen))
     }
 
-    /// The acknowledgments of the same schedule with a baseline loop instead of the broker.
+    /// The acknowledgements of the same schedule with a baseline loop instead of the broker.
     fn bare(
         &self,
         service: &mut impl Service,
@@ -185,7 +185,7 @@ impl OpenLoop {
         let requests = self.requests(seconds);
         let run = |to| Generator::new(*self, topic, None, requests, to)?.run();
         let (latencies, _) = bare::beside(service, PRODUCERS, run)?;
-        Ok(latencies.acknowledgments())
+        Ok(latencies.acknowledgements())
     }
 
     /// Adds writes and syncs at the same rate. This takes half as long as a load, because it is called before
@@ -225,12 +225,12 @@ struct Latencies {
 }
 
 impl Latencies {
-    fn acknowledgments(&self) -> Histogram<u64> {
+    fn acknowledgements(&self) -> Histogram<u64> {
         histogram(&self.acknowledged, |at, then| then.saturating_sub(self.load.due(at)))
     }
 
     fn acks(&self) -> Vec<Sample> {
-        let acks = self.acknowledgments();
+        let acks = self.acknowledgements();
         vec![
             Sample(Metric::AckP50, milliseconds(&acks, 0.5)),
             Sample(Metric::AckP99, milliseconds(&acks, 0.99)),
@@ -249,7 +249,7 @@ impl Latencies {
         ]
     }
 
-    /// The time from acknowledgment to receipt. It is zero if the consumer received the record first, on its
+    /// The time from acknowledgement to receipt. It is zero if the consumer received the record first, on its
     /// own connection.
     fn readable(&self) -> Vec<Sample> {
         let readable = histogram(&self.received, |at, then| {

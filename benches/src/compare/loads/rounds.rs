@@ -1,5 +1,5 @@
 //! Flush rounds: the time that this disk needs to write and sync the bytes of one request, without a broker.
-//! A durable acknowledgment cannot be faster than such a round.
+//! A durable acknowledgement cannot be faster than such a round.
 
 use std::io::Write;
 use std::path::Path;
