@@ -1,7 +1,7 @@
 //! How much the sessions of a node may do at a time: all together, and those of one user.
 
 use vltava_access::Access;
-use vltava_base::resources::{Exhausted, FixedPool, Pool, PoolLimits, Reservation};
+use vltava_base::resources::{FixedPool, Pool};
 use vltava_sql::Shape;
 
 use super::sample_cache::SampleCache;
@@ -33,15 +33,10 @@ const POOLS: [FixedPool; 6] = [
     FixedPool::SqlThreads,
 ];
 
-/// The pool of stalled queries only counts them, so its limits are out of reach.
-const STALLED: PoolLimits = PoolLimits { total: 1 << 20, per_user: 1 << 10, reserve: 0 };
-
 /// The permits of a node, and its cache. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Capacity {
     pools: [Pool; 6],
-    /// The queries that cannot become idle, although their clients read nothing.
-    stalled: Pool,
     pub(super) shapes: SampleCache<Shape>,
     /// The tables whose newest records have the keys that `INSERT` would give them.
     pub(super) checked_keys: SampleCache<()>,
@@ -50,16 +45,14 @@ pub struct Capacity {
 impl Default for Capacity {
     fn default() -> Self {
         let pools = POOLS.map(FixedPool::create);
-        let stalled = Pool::with_limits(STALLED);
-        Self { pools, stalled, shapes: SampleCache::new(), checked_keys: SampleCache::new() }
+        Self { pools, shapes: SampleCache::new(), checked_keys: SampleCache::new() }
     }
 }
 
 impl Capacity {
     /// The same permits for a limited user. With `None`, only the limits of the node apply.
     fn of(&self, user: Option<&str>) -> Self {
-        let pools = self.pools.each_ref().map(|pool| pool.of(user));
-        Self { pools, stalled: self.stalled.of(user), ..self.clone() }
+        Self { pools: self.pools.each_ref().map(|pool| pool.of(user)), ..self.clone() }
     }
 
     pub(super) fn of_caller(&self, access: &Access) -> Self {
@@ -69,19 +62,6 @@ impl Capacity {
 
     pub(super) fn pool(&self, activity: Activity) -> &Pool {
         &self.pools[activity as usize]
-    }
-
-    /// Counts a query as stalled until the result is dropped.
-    pub(super) fn count_stalled(&self) -> Option<Reservation> {
-        self.stalled.try_reserve(1).ok()
-    }
-
-    /// Whether a stalled query counts against this limit of another pool.
-    pub(super) fn has_stalled(&self, limit: Exhausted) -> bool {
-        match limit {
-            Exhausted::User(_) => !self.stalled.has(STALLED.per_user),
-            Exhausted::Node(_) => self.stalled.used() > 0,
-        }
     }
 }
 

@@ -7,6 +7,7 @@
 //! **Invariant:** a query computes only with its whole place. It waits for that as a new query does, so idle
 //! queries cannot block each other.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -115,27 +116,17 @@ impl QueryPlace {
             return Ok(());
         }
         let pool = session.access().memory(Use::Queries);
-        let mut report_at = Some(Instant::now() + SHORT_ADMISSION_WAIT);
-        let memory = loop {
-            let limit = match pool.try_reserve(self.bytes) {
-                Ok(memory) => break memory,
-                Err(limit) => limit,
-            };
-            // A reservation in the queue takes all free memory, so a running write that needs more would
-            // fail. It therefore queues only to make a stalled query give way.
-            if !session.capacity.has_stalled(limit) {
-                session.sleep(RETRY_PAUSE)?;
-            } else if let Ok(memory) =
-                session.wait(timeout(RETRY_PAUSE, pool.acquire(self.bytes)))?
-            {
-                break memory;
-            }
-            if report_at.take_if(|at| *at <= Instant::now()).is_some() {
+        // In the queue, it would take all free memory, and a running write that needs more would fail.
+        let mut acquiring = pin!(pool.acquire_last(self.bytes, RETRY_PAUSE));
+        let memory =
+            if let Ok(memory) = session.wait(timeout(SHORT_ADMISSION_WAIT, &mut acquiring))? {
+                memory
+            } else {
                 let warning = "the changes are delayed until other queries return their memory";
                 session.send(&Line::Warning(warning.to_owned()))?;
                 session.flush()?;
-            }
-        };
+                session.wait(acquiring)?
+            };
         let mut held = self.held.lock();
         held.memory = vec![memory];
         held.is_idle = false;

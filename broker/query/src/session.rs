@@ -480,12 +480,10 @@ impl Session {
     fn room(&self) -> Result<mpsc::Permit<'_, Vec<Line>>, Stop> {
         if let Some((place, used)) = &self.sending {
             let mut blocked = Duration::ZERO;
-            let mut stalled = None;
             while self.wait(timeout(IDLE_TIME, self.sender.reserve()))?.is_err() {
                 if used.is_some_and(|used| place.pause(self, used)) {
                     break;
                 }
-                stalled.get_or_insert_with(|| self.capacity.count_stalled());
                 blocked = if place.is_awaited() { blocked + IDLE_TIME } else { Duration::ZERO };
                 if blocked >= BLOCKING_TIME_MAX {
                     return Err(Stop::failed_with(

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 #[cfg(test)]
 mod random_tests;
@@ -206,6 +206,22 @@ impl Pool {
         self.hold(amount, [user, unreserved, total])
     }
 
+    /// Like [`Self::acquire`], but it tries at an interval instead of queueing. So it delays no other
+    /// reservation, and any other may overtake it.
+    pub async fn acquire_last(&self, amount: usize, interval: Duration) -> Reservation {
+        let mut waiting = None;
+        loop {
+            if let Ok(held) = self.try_reserve(amount) {
+                return held;
+            }
+            let mut limits = self.claims(self.counted(amount)).into_iter().flatten();
+            if let Some((limit, _)) = limits.find(|(it, count)| it.available_permits() < *count) {
+                waiting.get_or_insert_with(|| Waiting::begin(&self.common.waiting)).reach(limit);
+            }
+            sleep(interval).await;
+        }
+    }
+
     /// The limits that apply, in the order in which they are acquired, and what `amount` takes of each.
     fn claims(&self, amount: usize) -> [Option<(&Semaphore, usize)>; 3] {
         let has_reserve = self.common.limits.reserve > 0;
@@ -317,9 +333,14 @@ impl<'a> Waiting<'a> {
         Self { all, number }
     }
 
+    /// Records the limit at which it waits.
+    fn reach(&self, limit: &Semaphore) {
+        self.all.lock().entry(self.number).and_modify(|it| it.limit = Some(address(limit)));
+    }
+
     async fn acquire(&self, claim: Option<(&'a Semaphore, usize)>) -> Option<SemaphorePermit<'a>> {
         let (limit, count) = claim?;
-        self.all.lock().entry(self.number).and_modify(|it| it.limit = Some(address(limit)));
+        self.reach(limit);
         Some(limit.acquire_many(count as u32).await.expect("it is never closed"))
     }
 }
@@ -376,6 +397,17 @@ mod tests {
             drop(waiting);
             assert!(!held.iter().any(Reservation::is_awaited));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_reservation_is_overtaken_but_counts_as_waiting() {
+        let ada = pool().of(Some("ada"));
+        let held = ada.try_reserve(3).unwrap();
+        let mut last = Box::pin(ada.acquire_last(4, Duration::from_millis(50)));
+        assert!(timeout_at(soon(), &mut last).await.is_err());
+        assert!(held.is_awaited() && ada.try_reserve(2).is_ok());
+        drop(held);
+        assert_eq!((last.await.amount(), ada.waiting()), (4, 0));
     }
 
     #[tokio::test(start_paused = true)]
