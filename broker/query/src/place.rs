@@ -7,7 +7,6 @@
 //! **Invariant:** a query computes only with its whole place. It waits for that as a new query does, so idle
 //! queries cannot block each other.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -117,16 +116,16 @@ impl QueryPlace {
         }
         let pool = session.access().memory(Use::Queries);
         // In the queue, it would take all free memory, and a running write that needs more would fail.
-        let mut acquiring = pin!(pool.acquire_last(self.bytes, RETRY_PAUSE));
-        let memory =
-            if let Ok(memory) = session.wait(timeout(SHORT_ADMISSION_WAIT, &mut acquiring))? {
-                memory
-            } else {
-                let warning = "the changes are delayed until other queries return their memory";
-                session.send(&Line::Warning(warning.to_owned()))?;
-                session.flush()?;
-                session.wait(acquiring)?
-            };
+        let acquire = || pool.acquire_last(self.bytes, RETRY_PAUSE);
+        let memory = if let Ok(memory) = session.wait(timeout(SHORT_ADMISSION_WAIT, acquire()))? {
+            memory
+        } else {
+            let warning = "the changes are delayed until other queries return their memory";
+            session.send(&Line::Warning(warning.to_owned()))?;
+            // While this waits for the client, it must not count as waiting for memory.
+            session.flush()?;
+            session.wait(acquire())?
+        };
         let mut held = self.held.lock();
         held.memory = vec![memory];
         held.is_idle = false;
