@@ -304,7 +304,11 @@ impl Query {
         let paused = self.pause;
         let mut has_records = false;
         if let Some(place) = &self.place {
-            place.pause(session, self.run.idle_bytes());
+            let run = &mut *self.run;
+            if !place.pause(session, run.idle_bytes()) && place.is_awaited() {
+                session.work_long(|| run.shrink())??;
+                place.pause(session, run.idle_bytes());
+            }
             session.sleep(paused)?;
             place.resume(session)?;
         }

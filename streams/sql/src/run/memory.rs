@@ -31,11 +31,22 @@ impl Run {
         self.memory.room.is_some()
     }
 
-    /// Moves state to the disk, if it must. Nothing else writes there, and this can take seconds.
+    /// Moves state to the disk, if it must. No step writes there, because this can take seconds.
     pub fn spill(&mut self) -> Result<(), RunError> {
         let Some(room) = self.memory.room.take() else { return Ok(()) };
         self.measure_stores(room)?;
         self.check_size()
+    }
+
+    /// Moves most of its state to the disk, if it may use that. This can take seconds.
+    pub fn shrink(&mut self) -> Result<(), RunError> {
+        self.memory.room = Some(self.room_min());
+        self.spill()
+    }
+
+    /// The memory that the stores may always use. It prevents tiny writes.
+    fn room_min(&self) -> usize {
+        self.bytes_max / 16
     }
 
     /// The most memory that it uses until its next step, with what its running jobs may add.
@@ -79,8 +90,7 @@ impl Run {
         if self.scan.as_ref().is_some_and(Scan::has_crowded_step) {
             self.borrow();
         }
-        // The minimum prevents tiny writes.
-        let room = (self.bytes_max.saturating_sub(other) / 2).max(self.bytes_max / 16);
+        let room = (self.bytes_max.saturating_sub(other) / 2).max(self.room_min());
         self.memory.room = (self.spill.is_some() && stores > room).then_some(room);
         if let Some(scan) = &mut self.scan {
             scan.set_memory(self.bytes_max, stores + other - scanned);

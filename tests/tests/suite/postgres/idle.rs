@@ -12,6 +12,7 @@ const MIB: f64 = 1_048_576.0;
 pub(super) fn add(suite: &mut Suite) {
     suite.add(idle_cursors_block_only_further_cursors).takes(4, 30);
     suite.add(smallest_node_runs_a_query_beside_changes_and_cursors).takes(14, 10);
+    suite.add(changes_with_a_large_state_give_way_to_a_query).takes(3, 50);
 }
 
 fn start(mib: u64) -> Tested<(Broker, Client)> {
@@ -109,5 +110,18 @@ fn smallest_node_runs_a_query_beside_changes_and_cursors() -> Tested {
     // While the changes wait for this write, they leave it the memory for its rows.
     run(&mut client, "CREATE TABLE notes (id integer PRIMARY KEY, note text)")?;
     run(&mut client, "INSERT INTO notes SELECT id, repeat('x', 3000 + id) FROM t")?;
+    Ok(())
+}
+
+fn changes_with_a_large_state_give_way_to_a_query() -> Tested {
+    let (_broker, mut client) = start(512)?;
+    let changes = "SELECT id % 300, length(max(repeat('x', 30000 + id))) FROM t \
+                   GROUP BY 1 HAVING count(*) > 1 EMIT CHANGES";
+    run(&mut client, &format!("DECLARE pairs CURSOR WITH HOLD FOR {changes}"))?;
+    for (id, change) in [(301, "1 30301 1 f"), (302, "2 30302 2 f")] {
+        run(&mut client, &format!("INSERT INTO t VALUES ({id})"))?;
+        assert_eq!(until("a change", || Ok(run(&mut client, "FETCH pairs")?.pop()))?, change);
+        assert_eq!(run(&mut client, "SELECT count(*) FROM t")?, [id.to_string()]);
+    }
     Ok(())
 }
