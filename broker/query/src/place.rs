@@ -98,6 +98,10 @@ impl QueryPlace {
         true
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.held.lock().is_idle
+    }
+
     /// Whether something waits for the permit or the memory that the query holds.
     pub(super) fn is_awaited(&self) -> bool {
         let held = self.held.lock();
@@ -106,7 +110,7 @@ impl QueryPlace {
 
     /// Waits for the whole place, if the query is idle. `EMIT CHANGES` waits without a limit.
     pub(super) fn resume(&self, session: &mut Session) -> Result<(), Stop> {
-        if !self.held.lock().is_idle {
+        if !self.is_idle() {
             return Ok(());
         }
         if self.kind != Kind::Stream {

@@ -129,6 +129,7 @@ impl Query {
             }
             kept => kept,
         };
+        session.place = place.as_ref().map_or_default(Arc::downgrade);
         let bytes_max = place.as_ref().map_or_else(|| session.query_bytes(), |place| place.bytes);
         let limits = Limits { rows_max, bytes_max };
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
@@ -265,10 +266,10 @@ impl Query {
             _ => None,
         });
         let used = self.run.idle_bytes() + rows.map(row_bytes).sum::<usize>();
-        session.sending = self.place.clone().map(|it| (it, self.may_pause().then_some(used)));
+        session.idle_bytes = self.may_pause().then_some(used);
         let sent = lines.into_iter().try_for_each(|line| session.send_owned(line));
         let sent = sent.and_then(|()| session.flush());
-        session.sending = None;
+        session.idle_bytes = None;
         sent?;
         self.place.as_ref().map_or(Ok(()), |place| place.resume(session))
     }
@@ -427,15 +428,14 @@ impl Finished {
             rejected: self.answer.rejected_count,
             state_bytes: self.answer.state_bytes,
         };
-        let used = self.may_pause.then(|| rows.iter().map(row_bytes).sum());
-        session.sending = self.memory.0.clone().map(|place| (place, used));
+        session.idle_bytes = self.may_pause.then(|| rows.iter().map(row_bytes).sum());
         let lines = rows.into_iter().skip(skipped).map(Line::Row);
         let lines = lines.chain(rejected.into_iter().map(Line::Rejected));
         let lines = lines.chain((!columns.is_empty()).then_some(Line::Columns(columns)));
         let mut lines =
             lines.chain([Line::Summary(summary)]).chain(warnings.into_iter().map(Line::Warning));
         let sent = lines.try_for_each(|line| session.send_owned(line));
-        session.sending = None;
+        session.idle_bytes = None;
         sent
     }
 }

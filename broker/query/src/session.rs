@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::panic::resume_unwind;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -107,8 +107,10 @@ pub(super) struct Session {
     unsent_bytes: usize,
     /// The place of a query that is about to be repeated, which need not wait for admission again.
     pub(super) kept_place: Option<Arc<QueryPlace>>,
-    /// The place of the query that is sending rows. If that may become idle, also the bytes that it uses.
-    pub(super) sending: Option<(Arc<QueryPlace>, Option<usize>)>,
+    /// The place of its latest query.
+    pub(super) place: Weak<QueryPlace>,
+    /// While that query sends rows and may become idle: the bytes that it uses meanwhile.
+    pub(super) idle_bytes: Option<usize>,
     /// The topics that it has read.
     pub(super) topics: Vec<String>,
     /// The secrets that its latest query uses.
@@ -157,7 +159,8 @@ impl Session {
             unsent: Vec::new(),
             unsent_bytes: 0,
             kept_place: None,
-            sending: None,
+            place: Weak::new(),
+            idle_bytes: None,
             topics: Vec::new(),
             secrets: Vec::new(),
             rejected_schemas: BTreeSet::new(),
@@ -475,13 +478,13 @@ impl Session {
         Ok(())
     }
 
-    /// Waits until the front end can take a chunk. If that takes long, the sending query becomes idle. One
+    /// Waits until the front end can take a chunk. If that takes long, the query becomes idle. One
     /// that cannot become idle fails instead of blocking other queries.
     fn room(&self) -> Result<mpsc::Permit<'_, Vec<Line>>, Stop> {
-        if let Some((place, used)) = &self.sending {
+        if let Some(place) = self.place.upgrade() {
             let mut blocked = Duration::ZERO;
             while self.wait(timeout(IDLE_TIME, self.sender.reserve()))?.is_err() {
-                if used.is_some_and(|used| place.pause(self, used)) {
+                if place.is_idle() || self.idle_bytes.is_some_and(|used| place.pause(self, used)) {
                     break;
                 }
                 blocked = if place.is_awaited() { blocked + IDLE_TIME } else { Duration::ZERO };
