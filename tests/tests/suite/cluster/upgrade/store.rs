@@ -6,7 +6,7 @@ use std::ops::Range;
 use serde_json::Value;
 use vltava_tests::harness::{Broker, BrokerOptions, Cluster, Release, Tested, process};
 
-use super::steps::STEPS;
+use super::steps::{STEPS, Step};
 use super::{NODES, TIMEOUT};
 use crate::suite::BINARY;
 use crate::suite::backup::{Cli, directory, point_id, start_with, with_store};
@@ -18,20 +18,9 @@ const TOPICS: [(&str, [i32; NODES]); NODES] =
 /// The records that each topic gets in a round, and how many of them stay local until the next round.
 const RECORDS: i64 = 30;
 const LOCAL_RECORDS: i64 = 3;
-/// The rounds whose points are restored in the end, and the release that restores each. Round 0 is before
-/// the first step.
-const RESTORES: [(usize, Release); 6] = [
-    // Only release 1.1 has run.
-    (0, Release::Current),
-    // The nodes have different releases.
-    (2, Release::Current),
-    // All nodes are rolled back.
-    (7, Release::Current),
-    // All nodes are upgraded, but the upgrade is not finalized.
-    (10, Release::Current),
-    (10, Release::Second),
-    (STEPS.len(), Release::Current),
-];
+/// The rounds whose points are restored in the end: before the first step, with different releases, after the
+/// rollback, before finalizing, and after the last step.
+const RESTORED_ROUNDS: [usize; 5] = [0, 2, 7, 10, STEPS.len()];
 
 pub(super) fn backups_and_tiered_topics_stay_readable() -> Tested {
     let (_store, url) = directory()?;
@@ -41,8 +30,12 @@ pub(super) fn backups_and_tiered_topics_stay_readable() -> Tested {
         cluster.await_in_sync(name, NODES)?;
         cluster.reassign(name, &nodes)?;
     }
-    let mut points = Vec::new();
+    let mut points: Vec<String> = Vec::new();
     for (round, step) in [None].into_iter().chain(STEPS.map(Some)).enumerate() {
+        if matches!(step, Some(Step::Finalize)) {
+            // A restore also reads the newest point, so release 1.1 cannot use this store afterwards.
+            restore(&url, &points[round - 1], round - 1, Release::Second)?;
+        }
         step.map_or(Ok(()), |step| step.apply(&mut cluster, Release::Second))?;
         await_preferred_leaders(&cluster, &cli)?;
         let Range { start, end } = offsets(round);
@@ -57,9 +50,9 @@ pub(super) fn backups_and_tiered_topics_stay_readable() -> Tested {
     }
     drop(cluster);
     cli.run("backup verify --from URL --remote")?;
-    RESTORES
+    RESTORED_ROUNDS
         .into_iter()
-        .try_for_each(|(round, release)| restore(&url, &points[round], round, release))
+        .try_for_each(|round| restore(&url, &points[round], round, Release::Current))
 }
 
 /// The offsets of the records that a round writes.
