@@ -111,7 +111,8 @@ fn results(site: &Site, topic: &str, is_table: bool) -> Tested<Vec<String>> {
     let mut records: Vec<_> = records.collect();
     if is_table {
         records = records.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
-        records.retain(|(_, value)| value != "null");
+        // The keys of markers and of aborted transactions are in parentheses.
+        records.retain(|(key, value)| value != "null" && !key.starts_with('('));
     }
     // Results are in order only for each key.
     records.sort_by(|a, b| a.0.cmp(&b.0));
