@@ -48,7 +48,8 @@ impl PartitionLog {
             .last()?
             .offset;
         let has_moved = offset > self.state.log_start.offset;
-        if !has_moved && !self.is_deletion_blocked {
+        // An earlier call may have kept segments, even before a restart.
+        if !has_moved && offset <= self.segments[0].header.base_offset {
             return None;
         }
         // The segments that a producer snapshot covers go first, because there may be no space for another.

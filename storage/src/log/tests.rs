@@ -45,6 +45,14 @@ fn step(log: &mut Harness, rng: &mut Rng) -> Result<(), AppendError> {
             log.flush();
             let term = log.epoch.0 as u64;
             log.log.save_vote(VoteState { term, vote: 0, commit: log.committed });
+            if rng.below(2) == 0 {
+                // The start of the leader may be beyond the end of this log.
+                let announced = Offset(rng.below(log.log.end_offset().0 as u64 + 10) as i64);
+                if let Some(start) = log.log.follow_log_start(announced) {
+                    assert!(start <= announced.min(log.end_offset_of(log.committed)));
+                    log.log_start = start;
+                }
+            }
         }
         _ => log.flush(),
     }
@@ -433,6 +441,23 @@ fn deleted_segments_are_removed_after_a_producer_snapshot() {
         log.log.commit_to(index);
         log.check();
     }
+}
+
+/// A follower has saved the announced start, but has not deleted the segments when it crashes.
+#[test]
+fn follower_deletes_kept_segments_after_a_restart() {
+    let (mut log, index, offset) = deletes_a_producers_batch(1);
+    assert_eq!(log.log.follow_log_start(offset), None, "nothing is applied");
+    log.log.set_applied(index);
+    log.log.hold_for(super::Holder::Backup(1));
+    assert_eq!(log.log.follow_log_start(offset), Some(offset));
+    log.log_start = offset;
+    log.flush();
+    log.reopen(log.disk.crash());
+    assert_eq!(log.log.first_index(), LogIndex(2));
+    assert_eq!(log.log.follow_log_start(offset), None, "the start stays");
+    assert_eq!(log.log.first_index(), LogIndex(4));
+    log.check();
 }
 
 /// A producer snapshot was written, but the process ended before the sync. The next process must not rely on
