@@ -1,5 +1,6 @@
 //! What an orchestrator relies on: the admin port during the start, `/ready`, and `--stop-timeout`.
 
+use std::process::Command;
 use std::thread;
 
 use rustix::process::Signal;
@@ -19,6 +20,7 @@ const FORCED: &str = "stopping although partitions may become unavailable";
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(admin_port_names_the_missing_founders).takes(2, 30);
+    suite.add(start_that_waits_for_the_disk_logs_its_stage).takes(11, 1).extended();
     suite.add(removed_node_is_not_ready).takes(2, 30);
     suite.add(nodes_that_get_sigterm_together_keep_the_majority).takes(8, 30);
     suite.add(node_that_catches_up_is_not_ready_and_delays_stops).takes(8, 30);
@@ -94,6 +96,15 @@ fn admin_port_names_the_missing_founders() -> Tested {
     await_response(&admin, 200, "ready")?;
     assert_eq!(probe()?.stdout, "ready\n");
     Ok(())
+}
+
+/// The file `version` is a pipe, so reading it blocks the thread of the start, as a slow disk does.
+fn start_that_waits_for_the_disk_logs_its_stage() -> Tested {
+    let mut broker = Broker::prepare(BrokerOptions::new(BINARY))?;
+    std::fs::create_dir(broker.data_dir())?;
+    process::succeed(Command::new("mkfifo").arg(broker.data_dir().join("version")), b"", TIMEOUT)?;
+    let line = r#"the node is still starting stage="recovering the data directory""#;
+    broker.restart_until_logged(line)
 }
 
 /// Of two nodes, one stops at once, and the other one when the first is back. All three stop together.
