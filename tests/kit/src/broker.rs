@@ -547,13 +547,15 @@ impl Broker {
     fn spawn(&mut self) -> Tested {
         let deadline = self.options.deadline.unwrap_or(READY_DEADLINE);
         let process = self.launch()?;
-        let Ok(line) = process.await_line(deadline, is_ready_line) else {
+        let line = process.await_line(deadline, is_ready_line).map_err(|failed| {
+            let cause = failed.message().unwrap_or_default();
             let stderr = self.stderr_tail();
             // A summary of a failure has only its first lines.
             let last = stderr.lines().last().unwrap_or_default();
-            let message = format!("no ready line from the broker; its last log line: {last}");
-            return Err(Failed::from(format!("{message}\n{stderr}")));
-        };
+            let message =
+                format!("no ready line from the broker: {cause}; its last log line: {last}");
+            Failed::from(format!("{message}\n{stderr}"))
+        })?;
         self.note_ready(line)
     }
 
