@@ -142,7 +142,8 @@ impl Nodes {
             Servers::Vltava(Cluster::form(vltava, NODES, peers, |options, id| {
                 let options = options.admin("off").data_dir(&dirs[id - 1].path().join("data"));
                 let durability = if kind == Kind::Fsync { "fsync" } else { "page-cache" };
-                options.set("log.durability", durability).stable_port()
+                // After a kill, a node writes and syncs all that was only in the page cache.
+                options.set("log.durability", durability).deadline(TIMEOUT).stable_port()
             })?)
         };
         let nodes = Self { kind, servers, dirs };
