@@ -85,9 +85,9 @@ fn basics(options: &Options, vltava: &Path) -> Result<(), BenchError> {
     println!("| three nodes, three replicas | Kafka | Vltava page-cache | ratio | asked |");
     println!("| --- | --- | --- | --- | --- |");
     for (at, ((name, unit, bar), vltava)) in ROWS.iter().zip(of_vltava).enumerate() {
-        let [kafka, ratio] = of_kafka
-            .map(|figures| [figures[at], vltava / figures[at]].map(|it| format!("{it:.2}")))
-            .unwrap_or_default();
+        let [kafka, ratio] = of_kafka.map_or_default(|figures| {
+            [figures[at], vltava / figures[at]].map(|it| format!("{it:.2}"))
+        });
         println!("| {name}, {unit} | {kafka} | {vltava:.2} | {ratio} | {bar} |");
     }
     let nodes = Nodes::start(Kind::PageCache, vltava)?;

@@ -393,9 +393,9 @@ mod tests {
     fn described(n: u128, cluster: Option<&Cluster>) -> NodeDescription {
         NodeDescription {
             founders: [1, 2, 3].map(NodeId).into(),
-            cluster_id: cluster.map(|it| it.id.clone()).unwrap_or_default(),
+            cluster_id: cluster.map_or_default(|it| it.id.clone()),
             directory_id: directory_id(n),
-            controllers: cluster.map(|it| it.controllers.clone()).unwrap_or_default(),
+            controllers: cluster.map_or_default(|it| it.controllers.clone()),
             version: cluster.map_or(ClusterVersion::NEXT, |it| it.version),
         }
     }

@@ -64,9 +64,9 @@ mod tests {
                 }
             }
             all.sort_unstable();
-            let sample = rows.scan_after(b"p").map(|(key, _)| {
-                key.last_chunk().map(|draw| u64::from_be_bytes(*draw)).unwrap_or_default()
-            });
+            let sample = rows
+                .scan_after(b"p")
+                .map(|(key, _)| key.last_chunk().map_or_default(|draw| u64::from_be_bytes(*draw)));
             assert!(sample.eq(all[..SIZE].iter().copied()), "seed {seed}");
             assert!(kept == SIZE && passed < 2500, "{passed} of {}", all.len());
         }

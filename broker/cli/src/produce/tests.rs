@@ -37,8 +37,8 @@ fn read(options: &str, input: impl AsRef<[u8]>) -> Vec<String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let shown = rows(options, input.as_ref()).map(|row| match row {
         Ok(Row { line, key, value, timestamp }) => {
-            let key = key.map(|key| format!("[{}] ", text(&key))).unwrap_or_default();
-            let timestamp = timestamp.map(|at| format!("@{} ", at.0)).unwrap_or_default();
+            let key = key.map_or_default(|key| format!("[{}] ", text(&key)));
+            let timestamp = timestamp.map_or_default(|at| format!("@{} ", at.0));
             format!("{line} {key}{timestamp}{}", text(&value))
         }
         Err(error) => {

@@ -26,7 +26,7 @@ fn schema(text: &str) -> JsonSchema {
 
 /// The sentence of the error, or nothing.
 fn check(schema: &JsonSchema, payload: &str) -> String {
-    schema.check(json(payload).as_bytes()).err().map(|it| it.to_string()).unwrap_or_default()
+    schema.check(json(payload).as_bytes()).err().map_or_default(|it| it.to_string())
 }
 
 #[test]
