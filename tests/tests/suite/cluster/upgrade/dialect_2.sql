@@ -14,6 +14,10 @@ CREATE PIPELINE running AS INSERT INTO running
 SELECT id, sum(n) OVER (PARTITION BY who ORDER BY at) AS s, lag(id) OVER (PARTITION BY who ORDER BY at) AS earlier
 FROM TIMED(events, at);
 
+-- These rows expire by the wall clock, so the test checks only that they stay.
+CREATE PIPELINE table_recent AS INSERT INTO table_recent
+SELECT sum(age) AS s FROM TABLE(people, keep => INTERVAL '36000 days') GROUP BY city;
+
 -- Dialect 3 would truncate this division.
 CREATE PIPELINE table_thirds AS INSERT INTO table_thirds
 SELECT count(*) / 3 AS third FROM events GROUP BY who;

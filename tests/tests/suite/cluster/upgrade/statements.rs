@@ -1,7 +1,7 @@
 //! Runs the pipelines of `statements.sql` on a cluster that is upgraded, rolled back, upgraded again and
 //! finalized. They get new records after each step, so each release continues the state of the other one.
-//! Their results must equal those of a node of the older release that is never restarted. An upgrade from
-//! release 1.1 also has the pipelines of `dialect_2.sql`.
+//! Their results must equal those of a node of the older release that is never restarted. The file of
+//! that release's dialect has further pipelines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,9 +38,8 @@ type Rows = Vec<(String, String)>;
 pub(super) fn every_kind_of_statement_continues_with_its_state(old: Release) -> Tested {
     let dir = paths::tests_crate().join("tests/suite/cluster/upgrade");
     let mut file = std::fs::read_to_string(dir.join("statements.sql"))?;
-    if old != Release::First {
-        file += &std::fs::read_to_string(dir.join("dialect_2.sql"))?;
-    }
+    let own = if old == Release::First { "dialect_1.sql" } else { "dialect_2.sql" };
+    file += &std::fs::read_to_string(dir.join(own))?;
     let statements: Vec<_> = file.split_terminator(";\n").map(str::trim).collect();
     let (reference, mut cluster) = (start(old, 1, &statements)?, start(old, NODES, &statements)?);
     let names = statements.iter().map(|text| {

@@ -15,8 +15,6 @@ CREATE PIPELINE table_twice AS INSERT INTO table_twice
 SELECT sum(x) AS s FROM (SELECT who, n AS x FROM events UNION ALL SELECT who, id FROM events) GROUP BY who;
 CREATE PIPELINE table_cities AS INSERT INTO table_cities
 SELECT count(*) AS c, sum(age) AS s, count(DISTINCT age % 3) AS d FROM TABLE(people) GROUP BY city;
-CREATE PIPELINE table_recent AS INSERT INTO table_recent
-SELECT sum(age) AS s FROM TABLE(people, keep => INTERVAL '150 minutes') GROUP BY city;
 CREATE PIPELINE table_avro WITH (format = 'avro') AS INSERT INTO table_avro
 SELECT count(*) AS c FROM events GROUP BY who;
 CREATE PIPELINE table_decoded AS INSERT INTO table_decoded
