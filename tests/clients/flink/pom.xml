@@ -22,11 +22,11 @@
       <artifactId>flink-clients</artifactId>
       <version>${flink.version}</version>
     </dependency>
-    <!-- Its newest release is built with Flink 2.2. -->
+    <!-- Its newest release is built with Flink 2.3. -->
     <dependency>
       <groupId>org.apache.flink</groupId>
       <artifactId>flink-connector-kafka</artifactId>
-      <version>5.0.0-2.2</version>
+      <version>5.1.0-2.3</version>
     </dependency>
     <!-- The connector does not bring it. -->
     <dependency>
