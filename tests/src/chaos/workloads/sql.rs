@@ -55,6 +55,10 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let user = site.add_user(name)?;
     site.run(&format!("acl allow User:{name} create --topic {name}*"))?;
     site.run(&format!("acl allow User:{name} alter-configs,delete --group {name}*"))?;
+    if site.old_binary.is_some() {
+        // The first rebuild in dialect 3 declares the table.
+        site.run(&format!("acl allow User:{name} alter-configs --topic sql_sums"))?;
+    }
     set_quotas(site, QUOTAS)?;
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     for text in [COPY, &sums(site, 0)] {
