@@ -293,7 +293,9 @@ impl Broker {
         let data_dir = options.data_dir.clone().unwrap_or_else(|| scratch.path().join("data"));
         let bootstrap = String::new();
         let ready = String::new();
-        Ok(Broker { options, process: None, scratch, data_dir, bootstrap, ready })
+        let broker = Broker { options, process: None, scratch, data_dir, bootstrap, ready };
+        File::create(broker.stderr_path())?;
+        Ok(broker)
     }
 
     /// Whether the broker is external, so the test cannot stop it or read its files.
