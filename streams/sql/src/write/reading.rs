@@ -340,25 +340,25 @@ fn literals<'s>(insert: &'s InsertQuery, count: usize) -> Vec<Option<&'s Expr>> 
 
 /// Rejects the functions that PostgreSQL does not allow in `SET`.
 fn check_assigned(value: &Expr) -> Result<(), SqlError> {
-    let (message, help) = if has_row_call(value) {
+    let join = "compute it in a subquery in FROM, and join that by the key";
+    let (message, help, state) = if has_row_call(value) {
         (
             "a function that returns rows cannot be assigned",
             "call it in FROM, as in SET n = g FROM generate_series(1, 3) g",
+            SqlState::FeatureNotSupported,
         )
-    } else if has(value, reads_other_rows) {
-        (
-            "an aggregate or a window function cannot be assigned",
-            "compute it in a subquery in FROM, and join that by the key",
-        )
+    } else if has(value, |kind| matches!(kind, ExprKind::Call(call) if call.over.is_some())) {
+        ("a window function cannot be assigned", join, SqlState::FeatureNotSupported)
+    } else if has(value, is_aggregate) {
+        ("an aggregate cannot be assigned", join, SqlState::GroupingError)
     } else {
         return Ok(());
     };
-    Err(SqlError::new(value.span, message, help).with_state(SqlState::FeatureNotSupported))
+    Err(SqlError::new(value.span, message, help).with_state(state))
 }
 
-fn reads_other_rows(kind: &ExprKind) -> bool {
-    let ExprKind::Call(call) = kind else { return false };
-    call.over.is_some() || Aggregate::named(&call.name.text).is_some()
+fn is_aggregate(kind: &ExprKind) -> bool {
+    matches!(kind, ExprKind::Call(call) if Aggregate::named(&call.name.text).is_some())
 }
 
 /// Whether a literal column may be a key of grouping sets, and so be NULL in some rows.

@@ -288,7 +288,7 @@ fn statement_cannot_read_the_writes_of_its_transaction(broker: &Broker) -> Teste
         ("UPDATE @ SET n = (SELECT sum(n) FROM @) WHERE id = 2", "25001"),
         ("UPDATE @ SET n = 1 + unnest(ARRAY[]::int[]) WHERE id = 2", "0A000"),
         ("UPDATE @ SET n = 1 + row_number() OVER () WHERE id = 2", "0A000"),
-        ("UPDATE @ SET n = sum(n) WHERE id = 2", "0A000"),
+        ("UPDATE @ SET n = sum(n) WHERE id = 2", "42803"),
         ("DELETE FROM @ WHERE n = 99", "25001"),
         ("TRUNCATE @; UPDATE @ SET n = 0 WHERE id = 2", "25001"),
         ("INSERT INTO @ SELECT id + 5, n FROM @", "25001"),
