@@ -72,6 +72,7 @@ use crate::error::{Span, SqlError, SqlState};
 use crate::expr::Program;
 use crate::rules::Rules;
 pub(crate) use from::quoted;
+pub(crate) use group::has_aggregate;
 use options::Options;
 pub(crate) use originals::has_open_type;
 use prepared::{Purpose, Signature};

@@ -38,7 +38,7 @@ pub(super) struct Group {
     pub(super) time: Slot,
 }
 
-pub(super) fn has_aggregate(expr: &Expr) -> bool {
+pub(crate) fn has_aggregate(expr: &Expr) -> bool {
     aggregate_of(expr).is_some() || children(expr).into_iter().any(has_aggregate)
 }
 

@@ -19,12 +19,12 @@ use crate::catalog::Catalog;
 use crate::column::{Argument, ColumnType};
 use crate::compile::Plan;
 use crate::error::{Span, SqlError, SqlState};
-use crate::expr::{Aggregate, children, has};
+use crate::expr::{children, has};
 use crate::pg_catalog::names::without_schema;
-use crate::plan::has_row_call;
 use crate::plan::inference::is_assignable;
 use crate::plan::prepared::Signature;
 use crate::plan::tree::Source;
+use crate::plan::{has_aggregate, has_row_call};
 use crate::run::Row;
 use crate::syntax::query_of;
 use crate::value::{Arena, Failure, Fields, OwnedValue, Value, with_arena};
@@ -349,16 +349,12 @@ fn check_assigned(value: &Expr) -> Result<(), SqlError> {
         )
     } else if has(value, |kind| matches!(kind, ExprKind::Call(call) if call.over.is_some())) {
         ("a window function cannot be assigned", join, SqlState::FeatureNotSupported)
-    } else if has(value, is_aggregate) {
+    } else if has_aggregate(value) {
         ("an aggregate cannot be assigned", join, SqlState::GroupingError)
     } else {
         return Ok(());
     };
     Err(SqlError::new(value.span, message, help).with_state(state))
-}
-
-fn is_aggregate(kind: &ExprKind) -> bool {
-    matches!(kind, ExprKind::Call(call) if Aggregate::named(&call.name.text).is_some())
 }
 
 /// Whether a literal column may be a key of grouping sets, and so be NULL in some rows.
