@@ -98,11 +98,15 @@ fn admin_port_names_the_missing_founders() -> Tested {
     Ok(())
 }
 
-/// The file `version` is a pipe, so reading it blocks the thread of the start, as a slow disk does.
+/// A file of the data directory is a pipe, so reading it blocks the thread of the start, as a slow disk does.
 fn start_that_waits_for_the_disk_logs_its_stage() -> Tested {
     let mut broker = Broker::prepare(BrokerOptions::new(BINARY))?;
     std::fs::create_dir(broker.data_dir())?;
-    process::succeed(Command::new("mkfifo").arg(broker.data_dir().join("version")), b"", TIMEOUT)?;
+    process::succeed(
+        Command::new("mkfifo").arg(broker.data_dir().join("streams.at-work")),
+        b"",
+        TIMEOUT,
+    )?;
     let line = r#"the node is still starting stage="recovering the data directory""#;
     broker.restart_until_logged(line)
 }
