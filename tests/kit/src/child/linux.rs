@@ -23,7 +23,7 @@ mod tests {
 
     #[test]
     fn a_running_process_is_measured() {
-        let mut process = Process::start(&mut Command::new("cat")).unwrap();
+        let process = Process::start(&mut Command::new("cat")).unwrap();
         process.ask("one", "one", Duration::from_mins(1)).unwrap();
         assert!(process.cpu_time().unwrap() < Duration::from_secs(1));
         assert!(process.resident_bytes().unwrap() > 0);
