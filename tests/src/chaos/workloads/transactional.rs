@@ -92,6 +92,9 @@ impl Writer {
         let timeout_ms = TIMEOUT.as_millis().to_string();
         config.set("transactional.id", &self.user.name);
         config.set("transaction.timeout.ms", &timeout_ms).set("message.timeout.ms", timeout_ms);
+        // Otherwise `send_offsets_to_transaction` can hang after a quick restart of all nodes,
+        // despite its timeout. These are librdkafka's bugs 5456 and 5511.
+        config.set("metadata.recovery.strategy", "none");
         while !stop.load(Ordering::Relaxed) {
             let client: Client = config.create()?;
             let mut result = client.init_transactions(TIMEOUT);
