@@ -178,7 +178,8 @@ impl Workload for Updates {
         .inspect_err(|_| println!("{}", self.recent_events().join("\n")))?;
         self.clients.finish()?;
         let rows = retry(|| {
-            let mut client = connect(&site.addresses[0].postgres)?;
+            let client = site.addresses.iter().find_map(|it| connect(&it.postgres).ok());
+            let mut client = client.ok_or("no node accepts a connection")?;
             client.batch_execute("FLUSH updates")?;
             Ok(client.query("SELECT id, n, moves, is_open FROM updates ORDER BY id", &[])?)
         })?;
