@@ -413,8 +413,8 @@ async fn observe_metadata(
     let workers = node.workers.clone();
     loader.subscribe(move |before, image| workers.follow(before, image));
     node.pipelines.observe(loader);
+    let replica = controller.group_zero().replica_id();
     if !cluster.is_founder {
-        let replica = controller.group_zero().replica_id();
         tokio::select! {
             biased;
             () = registering.await_admission(loader, replica) => {}
@@ -422,7 +422,11 @@ async fn observe_metadata(
             error = lost_metadata(node, || cluster.controllers.len()) => return Err(error),
         }
     }
-    partitions.await_all_leaders(SETTLE_WAIT).await;
+    let checked = registering.check_membership((peers, partitions.log_dir()), replica, SETTLE_WAIT);
+    tokio::try_join!(checked, async {
+        partitions.await_all_leaders(SETTLE_WAIT).await;
+        Ok(())
+    })?;
     Ok(registering)
 }
 

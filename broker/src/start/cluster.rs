@@ -470,6 +470,31 @@ impl Registering {
         }
     }
 
+    /// Fails if another node knows that the cluster has continued without this node's `replica` of group 0.
+    /// With its outdated metadata, this node would acknowledge records in replicas that were given up.
+    ///
+    /// It waits at most `limit` for the other nodes, and no longer than for the registration.
+    pub(super) async fn check_membership(
+        &self,
+        (peers, log_dir): (&Arc<Peers>, &LogDir),
+        replica: ReplicaId,
+        limit: Duration,
+    ) -> Result<(), StartError> {
+        let asking = founding::proven_exclusion(peers, log_dir.node(), replica);
+        let exclusion = tokio::select! {
+            biased;
+            end = self.ended() => match end {
+                End::Excluded(exclusion) => Some(exclusion),
+                End::Registered | End::TooOld => None,
+            },
+            response = tokio::time::timeout(limit, asking) => response.ok().flatten(),
+        };
+        match exclusion {
+            Some(exclusion) => Err(StartError::exclusion(exclusion, peers, log_dir).await),
+            None => Ok(()),
+        }
+    }
+
     /// Waits for the end of the registration.
     pub(super) async fn ended(&self) -> End {
         let Some(mut end) = self.end.clone() else { return End::Registered };

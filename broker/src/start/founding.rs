@@ -8,6 +8,7 @@
 //!   disk was replaced returns with the same command line as before, if that names another running node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
@@ -15,7 +16,7 @@ use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::broker::ClusterFlags;
 use vltava_node::log_dir::LogDir;
 use vltava_node::peers::Peers;
-use vltava_node::peers::membership::{members_known_to, own_replica};
+use vltava_node::peers::membership::{ask_for_members, members_known_to, own_replica};
 use vltava_node::peers::messages::{DescribeNode, JoinCluster, NodeDescription};
 use vltava_node::peers::request::PeerError;
 use vltava_protocol::ErrorCode;
@@ -221,6 +222,41 @@ async fn check_exclusion(peers: &Peers, node: &NodeState) -> Option<Exclusion> {
         }
     }
     None
+}
+
+/// Asks all other nodes at once, and returns the first exclusion that a response proves. Unlike
+/// [`exclusion`], it need not give them time to apply the newest metadata.
+pub(super) async fn proven_exclusion(
+    peers: &Arc<Peers>,
+    node: NodeState,
+    replica: ReplicaId,
+) -> Option<Exclusion> {
+    let mut asking = ask_for_members(peers, &node);
+    while let Some(response) = asking.join_next().await {
+        let members = response.ok().flatten().unwrap_or_default();
+        if let Some(exclusion) = exclusion_in(&members, &node, replica) {
+            return Some(exclusion);
+        }
+    }
+    None
+}
+
+/// Only a newer list proves anything. The ids of replicas only grow, also in a recovery of the metadata, so
+/// that is one with a higher id than this node knows.
+fn exclusion_in(
+    members: &[MetadataReplica],
+    node: &NodeState,
+    replica: ReplicaId,
+) -> Option<Exclusion> {
+    let highest_known = node.controllers.iter().map(|it| it.replica).fold(replica, Ord::max);
+    if members.iter().all(|it| it.replica <= highest_known) {
+        return None;
+    }
+    if let Some(known) = own_replica(node, members) {
+        return (known > replica).then_some(Exclusion::Replaced);
+    }
+    let another = members.iter().find(|it| it.node == node.node_id);
+    Some(another.map_or(Exclusion::Removed, |it| Exclusion::Taken(it.address.clone())))
 }
 
 /// Whether most other nodes are up, so that this node's directory can be deleted without losing data.
@@ -439,6 +475,27 @@ mod tests {
         };
         assert_eq!(step("foreign"), Step::Ambiguous);
         assert_eq!(step("ours"), Step::Join(NodeId(1)));
+    }
+
+    #[test]
+    fn only_a_newer_list_proves_an_exclusion() {
+        let member = |&(id, directory, replica): &(i32, u128, u64)| MetadataReplica {
+            replica: ReplicaId(replica),
+            ..own(&node(id, directory), "there")
+        };
+        let mut starting = node(2, 20);
+        starting.controllers = [(2, 20, 5), (3, 30, 7)].iter().map(member).collect();
+        let exclusion = |members: &[(i32, u128, u64)]| {
+            let members: Vec<_> = members.iter().map(member).collect();
+            exclusion_in(&members, &starting, ReplicaId(5))
+        };
+        assert_eq!(exclusion(&[(1, 10, 8), (2, 20, 5)]), None);
+        for older in [&[][..], &[(1, 10, 1)], &[(2, 21, 2)], &[(2, 20, 2)], &[(2, 21, 6)]] {
+            assert_eq!(exclusion(older), None, "{older:?}");
+        }
+        assert_eq!(exclusion(&[(1, 10, 1), (2, 20, 8)]), Some(Exclusion::Replaced));
+        assert_eq!(exclusion(&[(2, 21, 8)]), Some(Exclusion::Taken("there".to_owned())));
+        assert_eq!(exclusion(&[(1, 10, 1), (4, 40, 8)]), Some(Exclusion::Removed));
     }
 
     #[test]

@@ -34,6 +34,22 @@ pub async fn members_known_to(
     is_one.then_some(described.controllers)
 }
 
+/// Calls [`members_known_to`] for all other nodes at once.
+pub fn ask_for_members(
+    peers: &Arc<Peers>,
+    node: &NodeState,
+) -> JoinSet<Option<Vec<MetadataReplica>>> {
+    let node = Arc::new(node.clone());
+    let mut asking = JoinSet::new();
+    for other in node.controllers.iter().filter(|it| it.node != node.node_id) {
+        let peers = peers.clone();
+        let node = node.clone();
+        let other = other.clone();
+        asking.spawn(async move { members_known_to(&peers, &node, &other).await });
+    }
+    asking
+}
+
 /// This node's own replica of the metadata among `members`.
 pub fn own_replica(node: &NodeState, members: &[MetadataReplica]) -> Option<ReplicaId> {
     let own = members.iter().find(|it| it.directory_id == node.directory_id);
@@ -53,14 +69,7 @@ pub async fn is_member(peers: &Arc<Peers>, node: NodeState, asked: &NodeIdentity
     if node.controllers.iter().any(is_it) {
         return true;
     }
-    let node = Arc::new(node);
-    let mut asking = JoinSet::new();
-    for other in node.controllers.iter().filter(|it| it.node != node.node_id) {
-        let peers = peers.clone();
-        let node = node.clone();
-        let other = other.clone();
-        asking.spawn(async move { members_known_to(&peers, &node, &other).await });
-    }
+    let mut asking = ask_for_members(peers, &node);
     while let Some(response) = asking.join_next().await {
         if response.ok().flatten().is_some_and(|members| members.iter().any(is_it)) {
             return true;

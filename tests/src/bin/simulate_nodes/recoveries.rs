@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use vltava::start::StartError;
 use vltava_base::clock::Clock;
 use vltava_client::admin::Resource;
 use vltava_client::{Client, ClientError};
@@ -57,6 +58,7 @@ const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long the replicas of a majority get records that the third one lacks.
 const LAG: Duration = Duration::from_secs(6);
 const PLAN_INTERVAL: Duration = Duration::from_secs(3);
+const CONNECT_PAUSE: Duration = Duration::from_millis(10);
 
 /// What becomes of a node of the majority that fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -189,7 +191,8 @@ impl Disaster {
         identifiers.check_counters(&image.expect("the survivor is registered"))?;
         let late: Vec<_> = with(Fate::ReturnsLate).collect();
         recovery.recover_partitions(world, &late)?;
-        if !late.is_empty() {
+        if let [machine] = late[..] {
+            exits_without_serving(world, machine)?;
             recovery.recover_partitions(world, &[])?;
         }
         checks::all_commit(world)?;
@@ -223,6 +226,29 @@ impl Disaster {
         identifiers.assign(world, &majority)?;
         identifiers.note_used(world);
         Ok(())
+    }
+}
+
+/// Starts a node that has missed the recovery of the metadata, while a client waits for it.
+fn exits_without_serving(world: &mut World, machine: usize) -> Result<(), String> {
+    world.start(machine);
+    let connecting = world.clients.spawn(async move {
+        while Client::connect(&broker(machine), CALL_TIMEOUT).await.is_err() {
+            tokio::time::sleep(CONNECT_PAUSE).await;
+        }
+    });
+    let id = node_id(machine);
+    world.run_until(RECOVERY_MAX, |world| match world.machines[machine].running {
+        Some(_) => Err(format!("node {id} has not exited")),
+        None => Ok(()),
+    })?;
+    if connecting.is_finished() {
+        return Err(format!("node {id} has served a client with outdated metadata"));
+    }
+    connecting.abort();
+    match &*world.machines[machine].failure.borrow() {
+        Some(StartError::LostMetadata) => Ok(()),
+        other => Err(format!("node {id} has exited with {other:?}")),
     }
 }
 
