@@ -49,6 +49,8 @@ class Kubelet:
 
     def build_image(self, binary):
         libraries = re.findall(r"(/\S+) \(0x", attempt("ldd", binary)[1])
+        # Without this file, the loader finds only the libraries in its default directories.
+        libraries.append("/etc/ld.so.cache")
         files = {it: it for it in libraries} | {"/usr/local/bin/vltava": binary, "/etc/resolv.conf": "/etc/resolv.conf"}
         for target, source in files.items():
             path = self.image / target.lstrip("/")
