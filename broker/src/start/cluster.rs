@@ -471,7 +471,7 @@ impl Registering {
     }
 
     /// Fails if another node knows that the cluster has continued without this node's `replica` of group 0.
-    /// With its outdated metadata, this node would acknowledge records in replicas that were given up.
+    /// With its outdated metadata, this node would acknowledge records in abandoned replicas.
     ///
     /// It waits at most `limit` for the other nodes, and no longer than for the registration.
     pub(super) async fn check_membership(
