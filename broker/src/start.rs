@@ -422,11 +422,13 @@ async fn observe_metadata(
             error = lost_metadata(node, || cluster.controllers.len()) => return Err(error),
         }
     }
-    let checked = registering.check_membership((peers, partitions.log_dir()), replica, SETTLE_WAIT);
-    tokio::try_join!(checked, async {
+    let check_membership = || registering.check_membership(peers, partitions.log_dir(), replica);
+    tokio::try_join!(check_membership(), async {
         partitions.await_all_leaders(SETTLE_WAIT).await;
         Ok(())
     })?;
+    // Other nodes may have started meanwhile.
+    check_membership().await?;
     Ok(registering)
 }
 
@@ -511,13 +513,13 @@ fn controller(
 async fn can_follow(
     loader: &MetadataLoader,
     group_zero: &Partition,
-    peers: &Peers,
+    peers: &Arc<Peers>,
     log_dir: &LogDir,
 ) -> Result<bool, StartError> {
     let committed = group_zero.view().high_watermark.max(log_dir.node().followed);
     let reached = tokio::select! {
         reached = loader.reached(committed) => reached,
-        exclusion = founding::exclusion(peers, log_dir) => {
+        exclusion = founding::exclusion(peers, log_dir, group_zero.replica_id()) => {
             return Err(StartError::exclusion(exclusion, peers, log_dir).await);
         }
     };

@@ -412,6 +412,7 @@ impl Registering {
             return Ok(Self::default());
         }
         let (sender, end) = watch::channel(None);
+        let replica = controller.group_zero().replica_id();
         let controller = controller.clone();
         let cluster_id = cluster.id.clone();
         let loader = loader.clone();
@@ -447,7 +448,7 @@ impl Registering {
         let task = tasks::spawn(async move {
             let end = tokio::select! {
                 end = registering => end,
-                exclusion = founding::exclusion(&peers, &log_dir) => End::Excluded(exclusion),
+                exclusion = founding::exclusion(&peers, &log_dir, replica) => End::Excluded(exclusion),
             };
             sender.send_replace(Some(end));
         });
@@ -470,24 +471,23 @@ impl Registering {
         }
     }
 
-    /// Fails if another node knows that the cluster has continued without this node's `replica` of group 0.
+    /// Fails if the other nodes know that the cluster has continued without this node's `replica` of group 0.
     /// With its outdated metadata, this node would acknowledge records in abandoned replicas.
     ///
-    /// It waits at most `limit` for the other nodes, and no longer than for the registration.
+    /// It waits for the other nodes no longer than for the registration.
     pub(super) async fn check_membership(
         &self,
-        (peers, log_dir): (&Arc<Peers>, &LogDir),
+        peers: &Arc<Peers>,
+        log_dir: &LogDir,
         replica: ReplicaId,
-        limit: Duration,
     ) -> Result<(), StartError> {
-        let asking = founding::proven_exclusion(peers, log_dir.node(), replica);
         let exclusion = tokio::select! {
             biased;
             end = self.ended() => match end {
                 End::Excluded(exclusion) => Some(exclusion),
                 End::Registered | End::TooOld => None,
             },
-            response = tokio::time::timeout(limit, asking) => response.ok().flatten(),
+            exclusion = founding::check_exclusion(peers, log_dir, replica) => exclusion,
         };
         match exclusion {
             Some(exclusion) => Err(StartError::exclusion(exclusion, peers, log_dir).await),

@@ -193,65 +193,102 @@ pub(super) enum Exclusion {
     Replaced,
 }
 
+/// What the responses of the other nodes say about an exclusion.
+#[derive(PartialEq, Eq, Debug)]
+enum Evidence {
+    /// A node has newer metadata that excludes this one.
+    Proof(Exclusion),
+    /// Most members exclude this node, but they may not have applied its admission yet.
+    Majority(Exclusion),
+}
+
 /// Completes if the cluster has removed or replaced this node, which would otherwise wait
-/// for the metadata forever.
-pub(super) async fn exclusion(peers: &Peers, log_dir: &LogDir) -> Exclusion {
+/// for the metadata forever. `replica` is its replica of group 0.
+pub(super) async fn exclusion(
+    peers: &Arc<Peers>,
+    log_dir: &LogDir,
+    replica: ReplicaId,
+) -> Exclusion {
     loop {
         tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
-        if let Some(exclusion) = check_exclusion(peers, &log_dir.node()).await {
+        if let Some(exclusion) = check_exclusion(peers, log_dir, replica).await {
             return exclusion;
         }
     }
 }
 
-async fn check_exclusion(peers: &Peers, node: &NodeState) -> Option<Exclusion> {
-    let mut missing_on = 0;
-    for other in node.controllers.iter().filter(|it| it.directory_id != node.directory_id) {
-        let Some(controllers) = members_known_to(peers, node, other).await else {
-            continue;
-        };
-        if let Some(known) = own_replica(node, &controllers) {
-            // The ids of replicas only grow.
-            let is_replaced = Some(known) > own_replica(node, &node.controllers);
-            return is_replaced.then_some(Exclusion::Replaced);
-        }
-        missing_on += 1;
-        if missing_on * 2 > controllers.len() {
-            let another = controllers.into_iter().find(|it| it.node == node.node_id);
-            return Some(another.map_or(Exclusion::Removed, |it| Exclusion::Taken(it.address)));
-        }
+/// Asks the other nodes whether the cluster has continued without this node's `replica` of group 0. If
+/// a majority says so without a proof, this asks again after a pause, because those nodes may lag.
+pub(super) async fn check_exclusion(
+    peers: &Arc<Peers>,
+    log_dir: &LogDir,
+    replica: ReplicaId,
+) -> Option<Exclusion> {
+    if let Evidence::Proof(exclusion) = ask_for_evidence(peers, log_dir.node(), replica).await? {
+        return Some(exclusion);
     }
-    None
+    tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
+    let (Evidence::Proof(exclusion) | Evidence::Majority(exclusion)) =
+        ask_for_evidence(peers, log_dir.node(), replica).await?;
+    Some(exclusion)
 }
 
-/// Asks all other nodes at once, and returns the first exclusion that a response proves. Unlike
-/// [`exclusion`], it need not give them time to apply the newest metadata.
-pub(super) async fn proven_exclusion(
+/// Asks all other nodes at once, so that an unreachable one does not delay a proof.
+async fn ask_for_evidence(
     peers: &Arc<Peers>,
     node: NodeState,
     replica: ReplicaId,
-) -> Option<Exclusion> {
+) -> Option<Evidence> {
     let mut asking = ask_for_members(peers, &node);
+    let mut lists = BTreeMap::new();
     while let Some(response) = asking.join_next().await {
-        let members = response.ok().flatten().unwrap_or_default();
-        if let Some(exclusion) = exclusion_in(&members, &node, replica) {
-            return Some(exclusion);
+        let Some((other, members)) = response.ok().flatten() else { continue };
+        if let Some(exclusion) = proven_by(&members, &node, replica) {
+            return Some(Evidence::Proof(exclusion));
         }
+        lists.insert(other, members);
     }
-    None
+    agreed_in(&lists, &node, replica).map(Evidence::Majority)
 }
 
 /// Only a newer list proves anything. The ids of replicas only grow, also in a recovery of the metadata, so
 /// that is one with a higher id than this node knows.
-fn exclusion_in(
+fn proven_by(
     members: &[MetadataReplica],
     node: &NodeState,
     replica: ReplicaId,
 ) -> Option<Exclusion> {
     let highest_known = node.controllers.iter().map(|it| it.replica).fold(replica, Ord::max);
-    if members.iter().all(|it| it.replica <= highest_known) {
-        return None;
-    }
+    let is_newer = members.iter().any(|it| it.replica > highest_known);
+    exclusion_in(members, node, replica).filter(|_| is_newer)
+}
+
+/// A removal adds no id. So a list also counts if most of its members have responded, and all of those
+/// exclude this node. Other nodes have no vote, because they may have been removed too.
+fn agreed_in(
+    lists: &BTreeMap<NodeId, Vec<MetadataReplica>>,
+    node: &NodeState,
+    replica: ReplicaId,
+) -> Option<Exclusion> {
+    // A node that fetches the metadata again passes through all earlier lists.
+    let is_outdated = |member: &MetadataReplica| {
+        node.controllers
+            .iter()
+            .any(|known| known.node == member.node && known.replica > member.replica)
+    };
+    lists.values().filter(|members| !members.iter().any(is_outdated)).find_map(|members| {
+        let votes: Vec<_> = members.iter().filter_map(|it| lists.get(&NodeId(it.node))).collect();
+        let is_unanimous = votes.iter().all(|list| exclusion_in(list, node, replica).is_some());
+        let is_agreed = is_unanimous && votes.len() * 2 > members.len();
+        exclusion_in(members, node, replica).filter(|_| is_agreed)
+    })
+}
+
+fn exclusion_in(
+    members: &[MetadataReplica],
+    node: &NodeState,
+    replica: ReplicaId,
+) -> Option<Exclusion> {
     if let Some(known) = own_replica(node, members) {
         return (known > replica).then_some(Exclusion::Replaced);
     }
@@ -477,25 +514,51 @@ mod tests {
         assert_eq!(step("ours"), Step::Join(NodeId(1)));
     }
 
-    #[test]
-    fn only_a_newer_list_proves_an_exclusion() {
-        let member = |&(id, directory, replica): &(i32, u128, u64)| MetadataReplica {
+    /// A node, its directory, and its replica.
+    type Member = (i32, u128, u64);
+
+    const KNOWN: &[Member] = &[(1, 10, 1), (2, 20, 5), (3, 30, 7)];
+
+    fn members(list: &[Member]) -> Vec<MetadataReplica> {
+        let member = |&(id, directory, replica): &Member| MetadataReplica {
             replica: ReplicaId(replica),
             ..own(&node(id, directory), "there")
         };
-        let mut starting = node(2, 20);
-        starting.controllers = [(2, 20, 5), (3, 30, 7)].iter().map(member).collect();
-        let exclusion = |members: &[(i32, u128, u64)]| {
-            let members: Vec<_> = members.iter().map(member).collect();
-            exclusion_in(&members, &starting, ReplicaId(5))
-        };
-        assert_eq!(exclusion(&[(1, 10, 8), (2, 20, 5)]), None);
-        for older in [&[][..], &[(1, 10, 1)], &[(2, 21, 2)], &[(2, 20, 2)], &[(2, 21, 6)]] {
-            assert_eq!(exclusion(older), None, "{older:?}");
+        list.iter().map(member).collect()
+    }
+
+    fn second_node() -> NodeState {
+        NodeState { controllers: members(KNOWN), ..node(2, 20) }
+    }
+
+    #[test]
+    fn only_a_newer_list_proves_an_exclusion() {
+        let proven = |list: &[Member]| proven_by(&members(list), &second_node(), ReplicaId(5));
+        assert_eq!(proven(&[(1, 10, 8), (2, 20, 5)]), None);
+        for older in [(1, 10, 1), (2, 21, 2), (2, 20, 2), (2, 21, 6)] {
+            assert_eq!(proven(&[older]), None, "{older:?}");
         }
-        assert_eq!(exclusion(&[(1, 10, 1), (2, 20, 8)]), Some(Exclusion::Replaced));
-        assert_eq!(exclusion(&[(2, 21, 8)]), Some(Exclusion::Taken("there".to_owned())));
-        assert_eq!(exclusion(&[(1, 10, 1), (4, 40, 8)]), Some(Exclusion::Removed));
+        assert_eq!(proven(&[(1, 10, 1), (2, 20, 8)]), Some(Exclusion::Replaced));
+        assert_eq!(proven(&[(2, 21, 8)]), Some(Exclusion::Taken("there".to_owned())));
+        assert_eq!(proven(&[(1, 10, 1), (4, 40, 8)]), Some(Exclusion::Removed));
+    }
+
+    #[test]
+    fn a_removal_needs_the_agreement_of_the_remaining_members() {
+        let is_removed = |lists: &[(i32, &[Member])]| {
+            let lists = lists.iter().map(|(id, list)| (NodeId(*id), members(list))).collect();
+            agreed_in(&lists, &second_node(), ReplicaId(5)) == Some(Exclusion::Removed)
+        };
+        let without: &[Member] = &[(1, 10, 1), (3, 30, 7)];
+        assert!(is_removed(&[(1, without), (3, without)]));
+        assert!(!is_removed(&[(1, without)]), "no majority has responded");
+        assert!(!is_removed(&[(1, without), (3, KNOWN)]), "node 1 may lag");
+        assert!(is_removed(&[(1, &[(1, 10, 1)]), (3, KNOWN)]), "node 3 was removed too");
+        assert!(!is_removed(&[(1, KNOWN), (3, &[(1, 10, 1)])]), "node 3 lags");
+        assert!(
+            !is_removed(&[(1, KNOWN), (3, &[(3, 30, 3)])]),
+            "node 3 fetches the metadata again"
+        );
     }
 
     #[test]

@@ -13,7 +13,8 @@ use super::messages::DescribeNode;
 use super::{Expected, Peers};
 
 /// The replicas of the metadata, as known to the node `other`. `None` if it responds at none of its
-/// addresses, or belongs to another cluster.
+/// addresses, belongs to another cluster, or is not among these replicas itself. In the last case, it has
+/// been removed, or is still applying the metadata from before its admission.
 pub async fn members_known_to(
     peers: &Peers,
     node: &NodeState,
@@ -30,22 +31,25 @@ pub async fn members_known_to(
             break it;
         }
     };
-    let is_one = described.cluster_id == node.cluster_id && !described.controllers.is_empty();
-    is_one.then_some(described.controllers)
+    let is_listed =
+        described.controllers.iter().any(|it| it.directory_id == described.directory_id);
+    (described.cluster_id == node.cluster_id && is_listed).then_some(described.controllers)
 }
 
-/// Calls [`members_known_to`] for all other nodes at once.
+/// Calls [`members_known_to`] for all other nodes at once. Each result has the id of the node that responded.
 pub fn ask_for_members(
     peers: &Arc<Peers>,
     node: &NodeState,
-) -> JoinSet<Option<Vec<MetadataReplica>>> {
+) -> JoinSet<Option<(NodeId, Vec<MetadataReplica>)>> {
     let node = Arc::new(node.clone());
     let mut asking = JoinSet::new();
     for other in node.controllers.iter().filter(|it| it.node != node.node_id) {
         let peers = peers.clone();
         let node = node.clone();
         let other = other.clone();
-        asking.spawn(async move { members_known_to(&peers, &node, &other).await });
+        asking.spawn(async move {
+            Some((NodeId(other.node), members_known_to(&peers, &node, &other).await?))
+        });
     }
     asking
 }
@@ -71,7 +75,7 @@ pub async fn is_member(peers: &Arc<Peers>, node: NodeState, asked: &NodeIdentity
     }
     let mut asking = ask_for_members(peers, &node);
     while let Some(response) = asking.join_next().await {
-        if response.ok().flatten().is_some_and(|members| members.iter().any(is_it)) {
+        if response.ok().flatten().is_some_and(|(_, members)| members.iter().any(is_it)) {
             return true;
         }
     }

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vltava_client::{Aborted, ClientError, ConsumedRecord};
+use vltava::start::StartError;
+use vltava_client::{Aborted, Client, ClientError, ConsumedRecord};
 use vltava_node::partition::Partition;
 
 use crate::ledger::Writer;
 use crate::workload::{PARTITIONS, TOPIC, Workload};
-use crate::world::{World, node_id};
+use crate::world::{World, broker, node_id};
 use crate::{honesty, ledger, system};
 
 /// How long a partition with a healthy majority may accept no write.
@@ -16,6 +17,7 @@ pub(crate) const FAILOVER_MAX: Duration = Duration::from_secs(30);
 /// How long a cluster may take to become healthy after the last fault.
 pub(crate) const RECOVERY_MAX: Duration = Duration::from_mins(2);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
+const CONNECT_PAUSE: Duration = Duration::from_millis(10);
 
 /// Starts the nodes that are down, and waits until all are registered.
 pub(crate) fn all_serve(world: &mut World) -> Result<(), String> {
@@ -27,6 +29,33 @@ pub(crate) fn all_serve(world: &mut World) -> Result<(), String> {
             None => Ok(()),
         }
     })
+}
+
+/// Starts a node that the cluster has removed or replaced, while a client waits for it.
+pub(crate) fn exits_without_serving(
+    world: &mut World,
+    machine: usize,
+    is_expected: fn(&StartError) -> bool,
+) -> Result<(), String> {
+    world.start(machine);
+    let connecting = world.clients.spawn(async move {
+        while Client::connect(&broker(machine), RECOVERY_MAX).await.is_err() {
+            tokio::time::sleep(CONNECT_PAUSE).await;
+        }
+    });
+    let id = node_id(machine);
+    world.run_until(RECOVERY_MAX, |world| match world.machines[machine].running {
+        Some(_) => Err(format!("node {id} has not exited")),
+        None => Ok(()),
+    })?;
+    if connecting.is_finished() {
+        return Err(format!("node {id} has served a client with outdated metadata"));
+    }
+    connecting.abort();
+    match &*world.machines[machine].failure.borrow() {
+        Some(failure) if is_expected(failure) => Ok(()),
+        other => Err(format!("node {id} has exited with {other:?}")),
+    }
 }
 
 /// Waits until no node considers its disk slow.

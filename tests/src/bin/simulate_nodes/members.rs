@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use vltava::start::StartError;
 use vltava_client::admin::NewTopic;
 use vltava_storage::disk::sim::{self, FaultPlan, SimDisk};
 
@@ -23,6 +24,7 @@ pub(crate) const CASES: &[Case] = &[
     Case::new("drained node can be removed", drained_node),
     Case::new("any node may stop once all replicas are in sync", operator::stop_when_in_sync),
     Case::new("leaders whose writes fail are replaced", failing_writes),
+    Case::new("node that was removed while it was down serves no client", removed_while_down),
 ];
 
 fn suspended_leader(world: &mut World, _: &mut Random) -> Result<(), String> {
@@ -152,4 +154,22 @@ fn drained_node(world: &mut World, _: &mut Random) -> Result<(), String> {
         Some(partition) => Err(format!("after the removal of node 1, there is {partition:?}")),
         None => Ok(()),
     }
+}
+
+/// The node knows all remaining members, so their list has no replica id that proves it to be newer.
+fn removed_while_down(world: &mut World, _: &mut Random) -> Result<(), String> {
+    world.add_machine();
+    checks::all_serve(world)?;
+    checks::becomes_healthy(world, RECOVERY_MAX)?;
+    disks::stop(world, 0)?;
+    // Otherwise, the operator would start it during the removal.
+    world.machines[0].is_removed = true;
+    let removal = operator::begin_removal(world, 0);
+    operator::end_removal(world, 0, &removal)?;
+    world.machines[0].is_removed = false;
+    let is_removed =
+        |it: &StartError| it.to_string().contains("node 1 was removed from the cluster");
+    checks::exits_without_serving(world, 0, is_removed)?;
+    world.machines[0].is_removed = true;
+    checks::all_commit(world)
 }

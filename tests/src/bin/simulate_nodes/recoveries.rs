@@ -58,7 +58,6 @@ const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long the replicas of a majority get records that the third one lacks.
 const LAG: Duration = Duration::from_secs(6);
 const PLAN_INTERVAL: Duration = Duration::from_secs(3);
-const CONNECT_PAUSE: Duration = Duration::from_millis(10);
 
 /// What becomes of a node of the majority that fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -192,7 +191,9 @@ impl Disaster {
         let late: Vec<_> = with(Fate::ReturnsLate).collect();
         recovery.recover_partitions(world, &late)?;
         if let [machine] = late[..] {
-            exits_without_serving(world, machine)?;
+            checks::exits_without_serving(world, machine, |it| {
+                matches!(it, StartError::LostMetadata)
+            })?;
             recovery.recover_partitions(world, &[])?;
         }
         checks::all_commit(world)?;
@@ -226,29 +227,6 @@ impl Disaster {
         identifiers.assign(world, &majority)?;
         identifiers.note_used(world);
         Ok(())
-    }
-}
-
-/// Starts a node that has missed the recovery of the metadata, while a client waits for it.
-fn exits_without_serving(world: &mut World, machine: usize) -> Result<(), String> {
-    world.start(machine);
-    let connecting = world.clients.spawn(async move {
-        while Client::connect(&broker(machine), CALL_TIMEOUT).await.is_err() {
-            tokio::time::sleep(CONNECT_PAUSE).await;
-        }
-    });
-    let id = node_id(machine);
-    world.run_until(RECOVERY_MAX, |world| match world.machines[machine].running {
-        Some(_) => Err(format!("node {id} has not exited")),
-        None => Ok(()),
-    })?;
-    if connecting.is_finished() {
-        return Err(format!("node {id} has served a client with outdated metadata"));
-    }
-    connecting.abort();
-    match &*world.machines[machine].failure.borrow() {
-        Some(StartError::LostMetadata) => Ok(()),
-        other => Err(format!("node {id} has exited with {other:?}")),
     }
 }
 
