@@ -427,7 +427,7 @@ async fn observe_metadata(
         partitions.await_all_leaders(SETTLE_WAIT).await;
         Ok(())
     })?;
-    // Other nodes may have started meanwhile.
+    // Nodes that did not respond may have started meanwhile.
     check_membership().await?;
     Ok(registering)
 }

@@ -318,6 +318,7 @@ pub(super) fn observe_controllers(
     let group_zero = controller.group_zero().clone();
     let partitions = partitions.clone();
     let peers = peers.clone();
+    let is_admitted = AtomicBool::new(false);
     loader.subscribe(move |before, image| {
         if before.controllers == image.controllers || image.controllers.members.is_empty() {
             return;
@@ -325,7 +326,11 @@ pub(super) fn observe_controllers(
         let members = &image.controllers.members;
         peers.learn_keys(members);
         peers.set_addresses(&addresses(members));
-        partitions.log_dir().save_controllers(members.clone());
+        // With a list from before its admission, this node would consider itself removed at its next start.
+        let is_listed = members.iter().any(|it| it.replica == group_zero.replica_id());
+        if is_admitted.fetch_or(is_listed, Ordering::Relaxed) || is_listed {
+            partitions.log_dir().save_controllers(members.clone());
+        }
         let config = Arc::new(TopicConfig::of_metadata());
         partitions.apply_group_image(&group_zero, &image.controllers.partition(), config);
     });

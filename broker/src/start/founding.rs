@@ -218,7 +218,7 @@ pub(super) async fn exclusion(
 }
 
 /// Asks the other nodes whether the cluster has continued without this node's `replica` of group 0. If
-/// a majority says so without a proof, this asks again after a pause, because those nodes may lag.
+/// a majority says so without proof, it asks again after a pause, because those nodes may lag.
 pub(super) async fn check_exclusion(
     peers: &Arc<Peers>,
     log_dir: &LogDir,
@@ -264,22 +264,22 @@ fn proven_by(
 }
 
 /// A removal adds no id. So a list also counts if most of its members have responded, and all of those
-/// exclude this node. Other nodes have no vote, because they may have been removed too.
+/// exclude this node. Nodes outside the list are ignored, because they may have been removed too.
 fn agreed_in(
     lists: &BTreeMap<NodeId, Vec<MetadataReplica>>,
     node: &NodeState,
     replica: ReplicaId,
 ) -> Option<Exclusion> {
-    // A node that fetches the metadata again passes through all earlier lists.
     let is_outdated = |member: &MetadataReplica| {
         node.controllers
             .iter()
             .any(|known| known.node == member.node && known.replica > member.replica)
     };
     lists.values().filter(|members| !members.iter().any(is_outdated)).find_map(|members| {
-        let votes: Vec<_> = members.iter().filter_map(|it| lists.get(&NodeId(it.node))).collect();
-        let is_unanimous = votes.iter().all(|list| exclusion_in(list, node, replica).is_some());
-        let is_agreed = is_unanimous && votes.len() * 2 > members.len();
+        let responses: Vec<_> =
+            members.iter().filter_map(|it| lists.get(&NodeId(it.node))).collect();
+        let is_unanimous = responses.iter().all(|list| exclusion_in(list, node, replica).is_some());
+        let is_agreed = is_unanimous && responses.len() * 2 > members.len();
         exclusion_in(members, node, replica).filter(|_| is_agreed)
     })
 }
@@ -555,10 +555,7 @@ mod tests {
         assert!(!is_removed(&[(1, without), (3, KNOWN)]), "node 1 may lag");
         assert!(is_removed(&[(1, &[(1, 10, 1)]), (3, KNOWN)]), "node 3 was removed too");
         assert!(!is_removed(&[(1, KNOWN), (3, &[(1, 10, 1)])]), "node 3 lags");
-        assert!(
-            !is_removed(&[(1, KNOWN), (3, &[(3, 30, 3)])]),
-            "node 3 fetches the metadata again"
-        );
+        assert!(!is_removed(&[(1, KNOWN), (3, &[(3, 30, 3)])]), "node 3 has an outdated list");
     }
 
     #[test]

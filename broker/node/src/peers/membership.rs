@@ -13,8 +13,7 @@ use super::messages::DescribeNode;
 use super::{Expected, Peers};
 
 /// The replicas of the metadata, as known to the node `other`. `None` if it responds at none of its
-/// addresses, belongs to another cluster, or is not among these replicas itself. In the last case, it has
-/// been removed, or is still applying the metadata from before its admission.
+/// addresses, or belongs to another cluster.
 pub async fn members_known_to(
     peers: &Peers,
     node: &NodeState,
@@ -31,9 +30,8 @@ pub async fn members_known_to(
             break it;
         }
     };
-    let is_listed =
-        described.controllers.iter().any(|it| it.directory_id == described.directory_id);
-    (described.cluster_id == node.cluster_id && is_listed).then_some(described.controllers)
+    let is_one = described.cluster_id == node.cluster_id && !described.controllers.is_empty();
+    is_one.then_some(described.controllers)
 }
 
 /// Calls [`members_known_to`] for all other nodes at once. Each result has the id of the node that responded.
