@@ -476,8 +476,8 @@ impl Registering {
         }
     }
 
-    /// Fails if the other nodes know that the cluster has continued without this node's `replica` of group 0.
-    /// With its outdated metadata, this node would acknowledge records in abandoned replicas.
+    /// Fails if the other nodes know that the cluster has continued without this node's `replica` of group 0,
+    /// or that its directory is an older copy. This node would acknowledge records in abandoned replicas.
     ///
     /// It waits for the other nodes no longer than for the registration.
     pub(super) async fn check_membership(
@@ -488,6 +488,7 @@ impl Registering {
     ) -> Result<(), StartError> {
         let exclusion = tokio::select! {
             biased;
+            true = peers.is_old_copy() => return Err(StartError::old_copy(peers, log_dir).await),
             end = self.ended() => match end {
                 End::Excluded(exclusion) => Some(exclusion),
                 End::Registered | End::TooOld => None,

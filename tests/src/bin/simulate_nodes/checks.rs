@@ -31,12 +31,11 @@ pub(crate) fn all_serve(world: &mut World) -> Result<(), String> {
     })
 }
 
-/// Starts a node that the cluster has removed or replaced, while a client waits for it.
+/// Starts a node that the cluster has removed or replaced, while a client waits for it. Returns its error.
 pub(crate) fn exits_without_serving(
     world: &mut World,
     machine: usize,
-    is_expected: fn(&StartError) -> bool,
-) -> Result<(), String> {
+) -> Result<StartError, String> {
     world.start(machine);
     let connecting = world.clients.spawn(async move {
         while Client::connect(&broker(machine), RECOVERY_MAX).await.is_err() {
@@ -52,10 +51,10 @@ pub(crate) fn exits_without_serving(
         return Err(format!("node {id} has served a client with outdated metadata"));
     }
     connecting.abort();
-    match &*world.machines[machine].failure.borrow() {
-        Some(failure) if is_expected(failure) => Ok(()),
-        other => Err(format!("node {id} has exited with {other:?}")),
-    }
+    world.machines[machine]
+        .failure
+        .take()
+        .ok_or_else(|| format!("node {id} has exited without an error"))
 }
 
 /// Waits until no node considers its disk slow.

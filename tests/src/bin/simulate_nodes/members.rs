@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use vltava::start::StartError;
-use vltava_client::admin::NewTopic;
+use vltava_client::admin::{ConfigChange, NewTopic, Resource};
 use vltava_storage::disk::sim::{self, FaultPlan, SimDisk};
 
 use crate::case::Case;
@@ -25,6 +24,7 @@ pub(crate) const CASES: &[Case] = &[
     Case::new("any node may stop once all replicas are in sync", operator::stop_when_in_sync),
     Case::new("leaders whose writes fail are replaced", failing_writes),
     Case::new("node that was removed while it was down serves no client", removed_while_down),
+    Case::new("new node may crash while it fetches the metadata", crashing_new_node),
 ];
 
 fn suspended_leader(world: &mut World, _: &mut Random) -> Result<(), String> {
@@ -103,17 +103,11 @@ fn is_rejected(world: &mut World, copy: SimDisk) -> Result<(), String> {
 
 fn fails_to_start(world: &mut World, machine: usize, reason: &str) -> Result<(), String> {
     world.machines[machine].may_fail = true;
-    world.start(machine);
-    let is_rejected = |world: &mut World| match world.machines[machine].running {
-        Some(_) => Err(format!("node {} is not rejected", node_id(machine))),
-        None => Ok(()),
-    };
-    world.run_until(RECOVERY_MAX, is_rejected)?;
+    let failure = checks::exits_without_serving(world, machine)?.to_string();
     world.machines[machine].may_fail = false;
-    let failure = world.machines[machine].failure.take().map(|it| it.to_string());
     // No advice may lose data.
-    let keeps_data = |text: &str| text.contains("keep it") || text.contains("keep the data");
-    if !failure.as_ref().is_some_and(|it| it.contains(reason) && keeps_data(it)) {
+    let keeps_data = failure.contains("keep it") || failure.contains("keep the data");
+    if !failure.contains(reason) || !keeps_data {
         return Err(format!("node {} has exited with {failure:?}", node_id(machine)));
     }
     Ok(())
@@ -136,6 +130,31 @@ fn new_node(world: &mut World, _: &mut Random) -> Result<(), String> {
             replicas.iter().any(|it| &*it.tp().topic == "later" && it.leadership().is_leader);
         leads.then_some(()).ok_or_else(|| "the new node leads no partition".to_owned())
     })
+}
+
+/// The metadata log needs several messages, and only the last one has the admission of the new node.
+fn crashing_new_node(world: &mut World, _: &mut Random) -> Result<(), String> {
+    let mut client = world.workload();
+    let growing = async move {
+        for node in 10..90 {
+            let replicas: Vec<_> =
+                (0..3_000).map(|partition| format!("{partition}:{node}")).collect();
+            let key = "follower.replication.throttled.replicas".to_owned();
+            let change = ConfigChange::Set(key, replicas.join(","));
+            client.configure(&Resource::Topic(TOPIC.to_owned()), change).await;
+        }
+    };
+    world.complete("make the metadata log grow", RECOVERY_MAX, growing)?;
+    let machine = world.add_machine();
+    let slow = Fault::Slow(Duration::from_millis(200));
+    slow.begin(world, machine);
+    for lifetime_ms in (100..3_000).step_by(100) {
+        world.start(machine);
+        world.run_for(Duration::from_millis(lifetime_ms))?;
+        world.kill(machine);
+    }
+    slow.end(world, machine);
+    checks::all_serve(world)
 }
 
 fn drained_node(world: &mut World, _: &mut Random) -> Result<(), String> {
@@ -167,9 +186,7 @@ fn removed_while_down(world: &mut World, _: &mut Random) -> Result<(), String> {
     let removal = operator::begin_removal(world, 0);
     operator::end_removal(world, 0, &removal)?;
     world.machines[0].is_removed = false;
-    let is_removed =
-        |it: &StartError| it.to_string().contains("node 1 was removed from the cluster");
-    checks::exits_without_serving(world, 0, is_removed)?;
+    fails_to_start(world, 0, "node 1 was removed from the cluster")?;
     world.machines[0].is_removed = true;
     checks::all_commit(world)
 }

@@ -191,9 +191,10 @@ impl Disaster {
         let late: Vec<_> = with(Fate::ReturnsLate).collect();
         recovery.recover_partitions(world, &late)?;
         if let [machine] = late[..] {
-            checks::exits_without_serving(world, machine, |it| {
-                matches!(it, StartError::LostMetadata)
-            })?;
+            let failure = checks::exits_without_serving(world, machine)?;
+            if !matches!(failure, StartError::LostMetadata) {
+                return Err(format!("node {} has exited with {failure:?}", node_id(machine)));
+            }
             recovery.recover_partitions(world, &[])?;
         }
         checks::all_commit(world)?;
