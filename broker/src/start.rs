@@ -81,6 +81,7 @@ use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
 pub use self::obstacles::check_directory;
 use self::pages::Pages;
+use self::stage::Stage;
 use self::stall_responder::{Sockets, StallResponder};
 use self::tls::Tls;
 pub use crate::faults::Faults;
@@ -298,7 +299,7 @@ async fn start_node(
         cluster::take_part(&partitions, &peers, flags, &own_address, &stage).await?;
     wait_for_sole_leader(&cluster, &group_zero).await?;
     let (loader, following) = follow(&group_zero, partitions.clone());
-    let can_follow = can_follow(&loader, &group_zero, &peers, &log_dir).await?;
+    let can_follow = cluster::can_follow(&loader, &group_zero, &peers, &log_dir).await?;
     let controller = controller(group_zero, &loader, &partitions, &peers, &clock, &config);
     let live_config = Arc::new(LiveConfig::new(config.clone()));
     let limits = user_limits(&live_config, &resources, clock.clone());
@@ -331,7 +332,8 @@ async fn start_node(
     let collector = Collector::new(&node);
     peer_handlers.serve(&node, &collector);
     let info = listeners::broker_info(&node.config, &listeners, &own_address);
-    let registering = observe_metadata(&node, &cluster, info, can_follow).await?;
+    let observing = observe_metadata(&node, &cluster, info, can_follow, &stage);
+    let registering = cluster::unless_old_copy(&node.peers, &log_dir, observing).await?;
     let services = Services::start(&node, &collector);
     let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults)?;
     let pages = Pages::serve(pages, stage, &node, &collector, &tls, sealed).await?;
@@ -396,6 +398,7 @@ async fn observe_metadata(
     cluster: &Cluster,
     info: BrokerInfo,
     can_follow: bool,
+    stage: &Stage,
 ) -> Result<cluster::Registering, StartError> {
     let Kernel { metadata: loader, controller, partitions, peers, live_config, .. } = &*node.kernel;
     // Subscribers see a change in this order.
@@ -413,16 +416,17 @@ async fn observe_metadata(
     let workers = node.workers.clone();
     loader.subscribe(move |before, image| workers.follow(before, image));
     node.pipelines.observe(loader);
-    let replica = controller.group_zero().replica_id();
+    let group_zero = controller.group_zero();
     if !cluster.is_founder {
         tokio::select! {
             biased;
-            () = registering.await_admission(loader, replica) => {}
+            () = registering.await_admission(loader, group_zero.replica_id()) => {}
             // A recovery of the metadata abandons the replica that this node is waiting for.
             error = lost_metadata(node, || cluster.controllers.len()) => return Err(error),
         }
     }
-    let check_membership = || registering.check_membership(peers, partitions.log_dir(), replica);
+    let check_membership =
+        || registering.check_membership(peers, partitions.log_dir(), group_zero, stage);
     tokio::try_join!(check_membership(), async {
         partitions.await_all_leaders(SETTLE_WAIT).await;
         Ok(())
@@ -506,28 +510,6 @@ fn controller(
     let partitions = partitions.clone();
     let peers = peers.clone();
     Arc::new(Controller::new(group_zero, loader, partitions, peers, clock.clone(), config.clone()))
-}
-
-/// Whether this build supports all records of the metadata so far. If not, a newer build is needed. Until
-/// then, the node runs without serving partitions, so that operators and clients can find out why.
-async fn can_follow(
-    loader: &MetadataLoader,
-    group_zero: &Partition,
-    peers: &Arc<Peers>,
-    log_dir: &LogDir,
-) -> Result<bool, StartError> {
-    let committed = group_zero.view().high_watermark.max(log_dir.node().followed);
-    let reached = tokio::select! {
-        reached = loader.reached(committed) => reached,
-        exclusion = founding::exclusion(peers, log_dir, group_zero.replica_id()) => {
-            return Err(StartError::exclusion(exclusion, peers, log_dir).await);
-        }
-    };
-    match reached {
-        Ok(()) => Ok(true),
-        Err(failure) if failure.is_final() => Ok(false),
-        Err(failure) => Err(failure.into()),
-    }
 }
 
 impl RunningNode {

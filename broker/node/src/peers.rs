@@ -41,7 +41,7 @@ use self::addresses::AddressHistory;
 use self::appends::Appends;
 use self::disk_stall::DiskStall;
 use self::events::Events;
-use self::hello::{HandshakeRejection, Hello, NO_CLUSTER_YET, Purpose};
+use self::hello::{ALREADY_RUNNING, HandshakeRejection, Hello, NO_CLUSTER_YET, Purpose};
 use self::identity::NodeIdentity;
 use self::keys::KeyIds;
 use self::liveness::{Heard, Pauses};
@@ -483,6 +483,12 @@ impl Peers {
     /// Whether this node has left the cluster, because it runs on an older copy of its data.
     pub fn has_left(&self) -> bool {
         *self.is_old_copy.borrow()
+    }
+
+    /// Whether another node has rejected this process, because it is in contact with another one that runs as
+    /// this node. After a power cut, that may be the previous process.
+    pub fn is_duplicate(&self) -> bool {
+        self.rejections().iter().any(|reason| reason.contains(ALREADY_RUNNING))
     }
 
     /// The reasons why other nodes reject this one.

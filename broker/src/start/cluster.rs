@@ -308,6 +308,10 @@ fn addresses(members: &[MetadataReplica]) -> BTreeMap<NodeId, String> {
     members.iter().map(|member| (NodeId(member.node), member.address.clone())).collect()
 }
 
+fn is_listed(replica: ReplicaId, image: &MetadataImage) -> bool {
+    image.controllers.members.iter().any(|it| it.replica == replica)
+}
+
 /// Applies changes of the controllers to the links between nodes, the data directory, and group 0.
 pub(super) fn observe_controllers(
     loader: &MetadataLoader,
@@ -318,7 +322,6 @@ pub(super) fn observe_controllers(
     let group_zero = controller.group_zero().clone();
     let partitions = partitions.clone();
     let peers = peers.clone();
-    let is_admitted = AtomicBool::new(false);
     loader.subscribe(move |before, image| {
         if before.controllers == image.controllers || image.controllers.members.is_empty() {
             return;
@@ -327,8 +330,7 @@ pub(super) fn observe_controllers(
         peers.learn_keys(members);
         peers.set_addresses(&addresses(members));
         // With a list from before its admission, this node would consider itself removed at its next start.
-        let is_listed = members.iter().any(|it| it.replica == group_zero.replica_id());
-        if is_admitted.fetch_or(is_listed, Ordering::Relaxed) || is_listed {
+        if is_listed(group_zero.replica_id(), before) || is_listed(group_zero.replica_id(), image) {
             partitions.log_dir().save_controllers(members.clone());
         }
         let config = Arc::new(TopicConfig::of_metadata());
@@ -383,6 +385,44 @@ pub(super) fn listen(
     let failures = partitions.log_dir().failures.clone();
     let start = |listener| listener::start(listener, peers.clone(), handlers.clone(), failures);
     (listener.map(start), handlers)
+}
+
+/// Runs a step of the start that may wait for other nodes. Fails as soon as one of them rejects this node as
+/// an older copy, because its links then stay closed.
+pub(super) async fn unless_old_copy<T>(
+    peers: &Peers,
+    log_dir: &LogDir,
+    step: impl Future<Output = Result<T, StartError>>,
+) -> Result<T, StartError> {
+    tokio::select! {
+        biased;
+        true = peers.is_old_copy() => Err(StartError::old_copy(peers, log_dir).await),
+        result = step => result,
+    }
+}
+
+/// Whether this build supports all records of the metadata so far. If not, a newer build is needed. Until
+/// then, the node runs without serving partitions, so that operators and clients can find out why.
+pub(super) async fn can_follow(
+    loader: &MetadataLoader,
+    group_zero: &Partition,
+    peers: &Arc<Peers>,
+    log_dir: &LogDir,
+) -> Result<bool, StartError> {
+    let committed = group_zero.view().high_watermark.max(log_dir.node().followed);
+    let loading = async {
+        tokio::select! {
+            reached = loader.reached(committed) => Ok(reached),
+            exclusion = founding::exclusion(peers, log_dir, group_zero.replica_id()) => {
+                Err(StartError::exclusion(exclusion, peers, log_dir).await)
+            }
+        }
+    };
+    match unless_old_copy(peers, log_dir, loading).await? {
+        Ok(()) => Ok(true),
+        Err(failure) if failure.is_final() => Ok(false),
+        Err(failure) => Err(failure.into()),
+    }
 }
 
 /// Registers this node with its cluster as soon as there is a controller. Canceled on drop.
@@ -464,8 +504,7 @@ impl Registering {
     /// older metadata, the node would deny that topics exist, and accept users and permissions that were
     /// removed.
     pub(super) async fn await_admission(&self, loader: &MetadataLoader, replica: ReplicaId) {
-        let is_admitted =
-            || loader.image().controllers.members.iter().any(|it| it.replica == replica);
+        let is_admitted = || is_listed(replica, &loader.image());
         if is_admitted() {
             return;
         }
@@ -476,24 +515,38 @@ impl Registering {
         }
     }
 
-    /// Fails if the other nodes know that the cluster has continued without this node's `replica` of group 0,
-    /// or that its directory is an older copy. This node would acknowledge records in abandoned replicas.
+    /// Fails if the other nodes know that the cluster has continued without this node's replica `group_zero`,
+    /// and waits while they know another process as this node. This node would acknowledge records in replicas
+    /// that the cluster does not use.
     ///
-    /// It waits for the other nodes no longer than for the registration.
+    /// It returns early if the other nodes accept the registration.
     pub(super) async fn check_membership(
         &self,
         peers: &Arc<Peers>,
         log_dir: &LogDir,
-        replica: ReplicaId,
+        group_zero: &Partition,
+        stage: &Stage,
     ) -> Result<(), StartError> {
+        let replica = group_zero.replica_id();
+        let registration = async {
+            let end = self.ended().await;
+            // The only voter registers without the other nodes, so that proves nothing.
+            (end != End::Registered || group_zero.voters() != [replica]).then_some(end)
+        };
+        let asking = async {
+            while peers.is_duplicate() {
+                stage.set("waiting until no other process runs with this node's id");
+                tokio::time::sleep(REGISTER_PAUSE).await;
+            }
+            founding::check_exclusion(peers, log_dir, replica).await
+        };
         let exclusion = tokio::select! {
             biased;
-            true = peers.is_old_copy() => return Err(StartError::old_copy(peers, log_dir).await),
-            end = self.ended() => match end {
+            Some(end) = registration => match end {
                 End::Excluded(exclusion) => Some(exclusion),
                 End::Registered | End::TooOld => None,
             },
-            exclusion = founding::check_exclusion(peers, log_dir, replica) => exclusion,
+            exclusion = asking => exclusion,
         };
         match exclusion {
             Some(exclusion) => Err(StartError::exclusion(exclusion, peers, log_dir).await),

@@ -33,6 +33,8 @@ const RESPONSE_BYTES_MAX: usize = 160 << 20;
 const HELLO_BYTES_MAX: usize = 128 << 10;
 /// The reason for rejecting frames while a cluster is being founded.
 pub(super) const NO_CLUSTER_YET: &str = "one of the two nodes has not joined a cluster yet";
+/// The reason for rejecting a second process with the same directory id. The id of the node follows.
+pub(super) const ALREADY_RUNNING: &str = "another process is running as node";
 /// How long the other side may take to accept a TCP connection.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// How long a node may take to respond to a hello.

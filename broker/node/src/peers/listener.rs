@@ -23,7 +23,9 @@ use vltava_replication::replica::message::PeerMessage;
 
 use super::appends::{self, Append, Appending, BatchRejection};
 use super::directory_key::{Side, proven_key};
-use super::hello::{HELLO_MAX, HandshakeRejection, Hello, HelloResponse, NO_CLUSTER_YET, Purpose};
+use super::hello::{
+    ALREADY_RUNNING, HELLO_MAX, HandshakeRejection, Hello, HelloResponse, NO_CLUSTER_YET, Purpose,
+};
 use super::identity::NodeIdentity;
 use super::intake::{Intake, READ_BYTES};
 use super::outbox::Lane;
@@ -201,9 +203,7 @@ impl<S: PeerService> Shared<S> {
         let NodeIdentity { node, directory_id, broker_epoch, .. } = &hello.from;
         let id = hello.from.node_id();
         if self.peers.is_taken(id, *broker_epoch) {
-            return Some(HandshakeRejection::new(format!(
-                "another process is running as node {node}"
-            )));
+            return Some(HandshakeRejection::new(format!("{ALREADY_RUNNING} {node}")));
         }
         let is_past = self.heard.lock().is_past(&(id, directory_id.clone()), *broker_epoch);
         if !is_past && self.service.is_newest(&hello.from) {

@@ -50,6 +50,7 @@ pub(crate) const CASES: &[Case] = &[
     Case::new("damaged log is the longest, and is reported late", damaged_log),
     Case::new("learner of a canceled move has the last intact copy", canceled_move),
     Case::new("lost metadata has moved a partition from two replicas to one", lost_shrink),
+    Case::new("only voter returns after a recovery, and serves no client", only_voter_returns),
 ];
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -131,6 +132,38 @@ fn lost_shrink(world: &mut World, random: &mut Random) -> Result<(), String> {
     disaster.run(world, random)
 }
 
+/// Of two nodes, only one votes on the metadata. It can register without the other one, and its slow network
+/// makes it do so before any response arrives.
+fn only_voter_returns(world: &mut World, _: &mut Random) -> Result<(), String> {
+    let [first, second, removed] = ALL;
+    PARTITIONS.into_iter().try_for_each(|it| reassign(world, it, &[first, second]))?;
+    let removal = operator::begin_removal(world, removed);
+    operator::end_removal(world, removed, &removal)?;
+    world.run_for(LAG)?;
+    let leads =
+        world.node(first).is_some_and(|it| it.controller.group_zero().leadership().is_leader);
+    let (voter, survivor) = if leads { (first, second) } else { (second, first) };
+    disks::stop(world, voter)?;
+    let mut recovery = Recovery::begin(world, survivor);
+    recovery.recover_metadata(world)?;
+    let slow = Fault::Slow(Duration::from_millis(200));
+    slow.begin(world, voter);
+    returns_to_new_metadata(world, voter)?;
+    slow.end(world, voter);
+    world.add_machine();
+    checks::all_serve(world)?;
+    recovery.finish(world)
+}
+
+/// Starts a node that has missed the recovery of the metadata.
+fn returns_to_new_metadata(world: &mut World, machine: usize) -> Result<(), String> {
+    world.machines[machine].may_fail = true;
+    match checks::exits_without_serving(world, machine)? {
+        StartError::LostMetadata => Ok(()),
+        failure => Err(format!("node {} has exited with {failure:?}", node_id(machine))),
+    }
+}
+
 /// At this version, the metadata has no bound of the offsets.
 fn near_a_billion(world: &mut World, random: &mut Random) -> Result<(), String> {
     let disaster = Disaster {
@@ -191,10 +224,7 @@ impl Disaster {
         let late: Vec<_> = with(Fate::ReturnsLate).collect();
         recovery.recover_partitions(world, &late)?;
         if let [machine] = late[..] {
-            let failure = checks::exits_without_serving(world, machine)?;
-            if !matches!(failure, StartError::LostMetadata) {
-                return Err(format!("node {} has exited with {failure:?}", node_id(machine)));
-            }
+            returns_to_new_metadata(world, machine)?;
             recovery.recover_partitions(world, &[])?;
         }
         checks::all_commit(world)?;
@@ -481,7 +511,8 @@ impl Recovery {
             }
         };
         world.complete("resume retention", RECOVERY_MAX, resuming)?;
-        PARTITIONS.into_iter().try_for_each(|partition| reassign(world, partition, &ALL))?;
+        let members = world.members();
+        PARTITIONS.into_iter().try_for_each(|partition| reassign(world, partition, &members))?;
         if let Some(place) = self.intact.difference(&intact_records(world)).next() {
             return Err(format!("the last intact copy of {place:?} was deleted"));
         }

@@ -25,7 +25,7 @@ fn damaged_records_are_repaired_or_kept() {
 }
 
 fn disasters_lose_only_what_plans_name() {
-    simulate("disasters", 1, 6);
+    simulate("disasters", 1, 7);
 }
 
 fn random_changes_violate_no_invariant() {

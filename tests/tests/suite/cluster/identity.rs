@@ -10,13 +10,14 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 use serde_json::{Value, json};
 use vltava_protocol::ErrorCode;
-use vltava_tests::harness::broker::stable_port;
+use vltava_tests::harness::broker::{stable_address, stable_port};
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Tested, eventually, members, now_ms,
     process, requests,
 };
 
-use super::{NODES, TIMEOUT};
+use super::rollout::await_response;
+use super::{NODES, TIMEOUT, copied};
 use crate::suite::{BINARY, vltava};
 
 /// Higher than any valid epoch.
@@ -254,6 +255,25 @@ pub(crate) fn duplicate_node_id_is_rejected() -> Tested {
     back?;
     assert!(!ended.success(), "{ended}");
     Ok(())
+}
+
+/// A clone of a node's machine starts while the original runs. It would acknowledge records in its copies of
+/// the partitions with a single replica.
+pub(crate) fn clone_of_a_running_node_serves_no_client() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    cluster.node(3).terminate()?;
+    let copy = copied(cluster.node(3))?;
+    // The second start has an epoch that the clone does not reach.
+    for _ in 0..2 {
+        cluster.node(3).restart()?;
+    }
+    let admin = stable_address()?;
+    let options = BrokerOptions::new(BINARY).argument("--node-id").argument("3");
+    let options = options.joining(cluster.peer_address(1), &stable_address()?);
+    let mut clone = Broker::prepare(options.data_dir(&copy).admin(&admin))?;
+    clone.begin_restart()?;
+    await_response(&admin, 503, "waiting until no other process runs with this node's id")?;
+    await_response(cluster.node(3).admin(), 200, "ready")
 }
 
 /// A single broker grows into a cluster, and then loses its disk. All nodes have the same `--join`, which
