@@ -96,7 +96,7 @@ pub fn run(
             }
             dev.node.get_or_init(|| running.node().clone());
             dev.apply(None);
-            running.lost_metadata().await
+            running.failure().await
         };
         let ended = tokio::select! {
             error = failure => Err(error.to_string()),

@@ -69,7 +69,7 @@ impl StopSignals {
 ///
 /// # Errors
 ///
-/// [`StartError::LostMetadata`] if the node had to stop by itself.
+/// The [failure](RunningNode::failure) of the node, if it had to stop by itself.
 pub async fn run(
     running: RunningNode,
     mut signals: StopSignals,
@@ -95,7 +95,7 @@ pub async fn run(
     tokio::select! {
         () = signaled => {}
         reason = other => tracing::info!("{reason}: stopping"),
-        error = running.lost_metadata() => {
+        error = running.failure() => {
             tracing::error!(%error, "stopping");
             ended = Err(error);
         }

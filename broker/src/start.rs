@@ -91,6 +91,7 @@ mod certificate;
 mod cluster;
 mod coordinators;
 mod directory;
+mod failure;
 mod first_user;
 mod founding;
 mod listeners;
@@ -422,7 +423,7 @@ async fn observe_metadata(
             biased;
             () = registering.await_admission(loader, group_zero.replica_id()) => {}
             // A recovery of the metadata abandons the replica that this node is waiting for.
-            error = lost_metadata(node, || cluster.controllers.len()) => return Err(error),
+            error = failure::lost_metadata(node, || cluster.controllers.len()) => return Err(error),
         }
     }
     let check_membership =
@@ -434,23 +435,6 @@ async fn observe_metadata(
     // Nodes that did not respond may have started meanwhile.
     check_membership().await?;
     Ok(registering)
-}
-
-/// See [`RunningNode::lost_metadata`]. `members` returns the number of nodes in the cluster.
-async fn lost_metadata(node: &Node, members: impl Fn() -> usize) -> StartError {
-    let Kernel { controller, partitions, .. } = &*node.kernel;
-    let waiter = Waiter::new();
-    controller.group_zero().watch(&waiter);
-    let is_lost = || {
-        controller.group_zero().leadership().is_offline
-            && !partitions.is_disk_failed()
-            && members() > 1
-    };
-    while !is_lost() {
-        waiter.notified().await;
-    }
-    partitions.log_dir().lose_controller();
-    StartError::LostMetadata
 }
 
 fn open_stores(config: &BrokerConfig, metrics: &Metrics) -> Result<Arc<ObjectStores>, StartError> {
@@ -575,10 +559,12 @@ impl RunningNode {
         }
     }
 
-    /// Completes if this node's metadata is damaged and other nodes have it. The node must then be
-    /// restarted, and gets a new replica. Cancel-safe.
-    pub async fn lost_metadata(&self) -> StartError {
-        lost_metadata(&self.node, || self.node.controller.image().controllers.members.len()).await
+    /// Completes if this node must stop. Cancel-safe.
+    ///
+    /// - [`StartError::LostMetadata`]: its metadata is damaged, and its next start gets a new replica.
+    /// - [`StartError::Out`]: the cluster has continued without it, or with a newer copy of its data.
+    pub async fn failure(&self) -> StartError {
+        failure::watch(&self.node).await
     }
 
     /// Stops the node in order: rejects new requests, responds to the pending ones, closes the logs, and

@@ -555,14 +555,15 @@ impl Peers {
         *self.nodes.read().get(&node)?.heard.lock()
     }
 
-    /// Whether another process, with a different broker epoch, is alive as this node.
-    fn is_taken(&self, node: NodeId, broker_epoch: u64) -> bool {
-        let is_another = |heard: Heard| {
-            heard.is_alive()
-                && heard.at.elapsed() < self.timeout()
-                && heard.broker_epoch != broker_epoch
-        };
-        self.last_heard(node).is_some_and(is_another)
+    /// Whether another process is alive as the node of `process`. If both were started from copies of one
+    /// directory, they have the same broker epoch, and only their addresses differ.
+    fn is_taken(&self, process: &NodeIdentity) -> bool {
+        let nodes = self.nodes.read();
+        let Some(peer) = nodes.get(&process.node_id()) else { return false };
+        let Some(heard) = *peer.heard.lock() else { return false };
+        let is_another =
+            heard.broker_epoch != process.broker_epoch || peer.has_reported_other_address(process);
+        is_another && heard.is_alive() && heard.at.elapsed() < self.timeout()
     }
 
     /// Whether this node has just been paused for so long that others may have closed their links to it.

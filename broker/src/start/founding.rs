@@ -32,8 +32,8 @@ const ROUND_PAUSE_MIN: Duration = Duration::from_millis(5);
 const ROUND_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// The pause between two rounds of requests to join.
 const JOIN_PAUSE: Duration = Duration::from_secs(1);
-/// How often a node that waits for the metadata checks that it is still a member.
-const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a node that waits for the metadata, or that others reject, checks that it is still a member.
+pub(super) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long another node may be alive with this node's id before the start fails.
 const TAKEN_MAX: Duration = Duration::from_secs(5);
 /// The number of rounds between two log lines about missing nodes.
@@ -182,7 +182,7 @@ fn other_addresses<'a>(node: &'a NodeState, flags: &'a ClusterFlags) -> Vec<&'a 
     addresses
 }
 
-/// How the cluster has excluded a node while it was down.
+/// How the cluster has excluded a node while it was down or unreachable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Exclusion {
     /// The node is no longer a member of the cluster.

@@ -36,6 +36,13 @@ impl Peer {
         });
     }
 
+    /// Whether the first hello with the directory id and the broker epoch of `process` had another address.
+    pub(super) fn has_reported_other_address(&self, process: &NodeIdentity) -> bool {
+        let is_known = *self.process.lock() == Some(process.process());
+        let reported = &self.history.lock().reported;
+        is_known && !reported.is_empty() && *reported != process.address
+    }
+
     /// Handles a new connection of the control link. A hello may have replaced its address meanwhile.
     pub(super) fn on_reached(&self, process: &NodeIdentity, address: &str) {
         let mut history = self.history.lock();

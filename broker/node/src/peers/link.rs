@@ -18,7 +18,7 @@ use vltava_client::stream::Stream;
 use vltava_protocol::ids::NodeId;
 
 use super::frame_writer::FrameWriter;
-use super::hello::{self, HandshakeRejection, Hello, Purpose};
+use super::hello::{self, ALREADY_RUNNING, HandshakeRejection, Hello, Purpose};
 use super::identity::NodeIdentity;
 use super::intake::SILENT_TIMEOUTS;
 use super::outbox::{Lane, Outbox};
@@ -177,8 +177,11 @@ impl Link {
             peers.on_response(self.node, rejection);
         }
         // This also applies after a rejection: the address may now belong to a node of another cluster.
-        // Only the expected node reports a stall.
-        if is_control && rejection.is_none_or(|it| it.disk_stall.is_none()) {
+        // Only the expected node reports a stall, or another process of this node.
+        let is_expected = |it: &HandshakeRejection| {
+            it.disk_stall.is_some() || it.reason.starts_with(ALREADY_RUNNING)
+        };
+        if is_control && !rejection.is_some_and(is_expected) {
             peers.try_next_address(self.node, address);
         }
     }

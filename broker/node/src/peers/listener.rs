@@ -202,7 +202,7 @@ impl<S: PeerService> Shared<S> {
         }
         let NodeIdentity { node, directory_id, broker_epoch, .. } = &hello.from;
         let id = hello.from.node_id();
-        if self.peers.is_taken(id, *broker_epoch) {
+        if self.peers.is_taken(&hello.from) {
             return Some(HandshakeRejection::new(format!("{ALREADY_RUNNING} {node}")));
         }
         let is_past = self.heard.lock().is_past(&(id, directory_id.clone()), *broker_epoch);

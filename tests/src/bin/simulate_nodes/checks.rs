@@ -42,15 +42,24 @@ pub(crate) fn exits_without_serving(
             tokio::time::sleep(CONNECT_PAUSE).await;
         }
     });
+    let failure = exits(world, machine)?;
+    if connecting.is_finished() {
+        return Err(format!(
+            "node {} has served a client with outdated metadata",
+            node_id(machine)
+        ));
+    }
+    connecting.abort();
+    Ok(failure)
+}
+
+/// Waits until a node exits by itself. Returns its error.
+pub(crate) fn exits(world: &mut World, machine: usize) -> Result<StartError, String> {
     let id = node_id(machine);
     world.run_until(RECOVERY_MAX, |world| match world.machines[machine].running {
         Some(_) => Err(format!("node {id} has not exited")),
         None => Ok(()),
     })?;
-    if connecting.is_finished() {
-        return Err(format!("node {id} has served a client with outdated metadata"));
-    }
-    connecting.abort();
     world.machines[machine]
         .failure
         .take()

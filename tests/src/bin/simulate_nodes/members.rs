@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use vltava::start::StartError;
 use vltava_client::admin::{ConfigChange, NewTopic, Resource};
 use vltava_storage::disk::sim::{self, FaultPlan, SimDisk};
 
@@ -25,6 +26,8 @@ pub(crate) const CASES: &[Case] = &[
     Case::new("leaders whose writes fail are replaced", failing_writes),
     Case::new("node that was removed while it was down serves no client", removed_while_down),
     Case::new("new node may crash while it fetches the metadata", crashing_new_node),
+    Case::new("node that was removed while it was suspended exits", removed_while_suspended),
+    Case::new("node that resumes from an older snapshot exits", resumed_snapshot),
 ];
 
 fn suspended_leader(world: &mut World, _: &mut Random) -> Result<(), String> {
@@ -102,8 +105,17 @@ fn is_rejected(world: &mut World, copy: SimDisk) -> Result<(), String> {
 }
 
 fn fails_to_start(world: &mut World, machine: usize, reason: &str) -> Result<(), String> {
+    fails_with(world, machine, reason, checks::exits_without_serving)
+}
+
+fn fails_with(
+    world: &mut World,
+    machine: usize,
+    reason: &str,
+    exits: fn(&mut World, usize) -> Result<StartError, String>,
+) -> Result<(), String> {
     world.machines[machine].may_fail = true;
-    let failure = checks::exits_without_serving(world, machine)?.to_string();
+    let failure = exits(world, machine)?.to_string();
     world.machines[machine].may_fail = false;
     // No advice may lose data.
     let keeps_data = failure.contains("keep it") || failure.contains("keep the data");
@@ -189,4 +201,32 @@ fn removed_while_down(world: &mut World, _: &mut Random) -> Result<(), String> {
     fails_to_start(world, 0, "node 1 was removed from the cluster")?;
     world.machines[0].is_removed = true;
     checks::all_commit(world)
+}
+
+fn removed_while_suspended(world: &mut World, _: &mut Random) -> Result<(), String> {
+    world.add_machine();
+    checks::all_serve(world)?;
+    checks::becomes_healthy(world, RECOVERY_MAX)?;
+    Fault::Suspension.begin(world, 0);
+    let removal = operator::begin_removal(world, 0);
+    operator::finish(world, "remove a node", &removal)?;
+    Fault::Suspension.end(world, 0);
+    fails_with(world, 0, "node 1 was removed from the cluster", checks::exits)?;
+    world.machines[0].is_removed = true;
+    checks::all_commit(world)
+}
+
+/// The snapshot includes the memory, so the node does not start again. Another node remembers the epoch that
+/// the original reached after the snapshot.
+fn resumed_snapshot(world: &mut World, _: &mut Random) -> Result<(), String> {
+    let snapshot = world.node(2).ok_or("the node is down")?.partitions.log_dir().node();
+    Fault::Suspension.begin(world, 2);
+    world.run_for(COPY_AGE)?;
+    let peer = world.node(0).ok_or("the node is down")?;
+    let epoch = snapshot.directory_epoch + 10;
+    peer.partitions.log_dir().admit_epoch(&snapshot.directory_id, epoch, peer.peers.now());
+    Fault::Suspension.end(world, 2);
+    fails_with(world, 2, "an outdated copy of its data", checks::exits)?;
+    world.replace_disk(2);
+    Ok(())
 }

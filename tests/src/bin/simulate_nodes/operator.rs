@@ -319,7 +319,7 @@ pub(crate) fn end_removal(
 }
 
 /// Waits for a task of the operator, who meanwhile starts the nodes that are down.
-fn finish(world: &mut World, what: &str, task: &JoinHandle<()>) -> Result<(), String> {
+pub(crate) fn finish(world: &mut World, what: &str, task: &JoinHandle<()>) -> Result<(), String> {
     world.run_until(RECOVERY_MAX, |world| {
         if task.is_finished() {
             return Ok(());

@@ -376,7 +376,7 @@ async fn serve(
     let serving = async {
         running.registered().await?;
         node.replace(Some(running.node().clone()));
-        Err(running.lost_metadata().await)
+        Err(running.failure().await)
     };
     let result = tokio::select! {
         result = serving => result,

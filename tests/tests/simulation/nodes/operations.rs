@@ -17,7 +17,7 @@ pub(super) fn add(suite: &mut Suite) {
 }
 
 fn nodes_are_suspended_replaced_added_and_removed() {
-    simulate("members", 1, 10);
+    simulate("members", 1, 12);
 }
 
 fn damaged_records_are_repaired_or_kept() {

@@ -263,16 +263,16 @@ pub(crate) fn clone_of_a_running_node_serves_no_client() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
     cluster.node(3).terminate()?;
     let copy = copied(cluster.node(3))?;
-    // The second start has an epoch that the clone does not reach.
-    for _ in 0..2 {
-        cluster.node(3).restart()?;
-    }
+    cluster.node(3).restart()?;
     let admin = stable_address()?;
     let options = BrokerOptions::new(BINARY).argument("--node-id").argument("3");
     let options = options.joining(cluster.peer_address(1), &stable_address()?);
     let mut clone = Broker::prepare(options.data_dir(&copy).admin(&admin))?;
-    clone.begin_restart()?;
-    await_response(&admin, 503, "waiting until no other process runs with this node's id")?;
+    // Its first start has the same broker epoch as the original, and its second one a higher one.
+    for _ in 0..2 {
+        clone.begin_restart()?;
+        await_response(&admin, 503, "waiting until no other process runs with this node's id")?;
+    }
     await_response(cluster.node(3).admin(), 200, "ready")
 }
 
