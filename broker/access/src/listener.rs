@@ -16,7 +16,7 @@ use rustix::net::sockopt::{
     set_ipv6_v6only, set_socket_keepalive, set_tcp_keepidle, set_tcp_keepintvl,
 };
 use tokio::net::TcpSocket;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, MutexGuard, Notify, watch};
 use tokio::task::{Id, JoinHandle, JoinSet};
 use tracing::{debug, error, info, warn};
 use vltava_base::limits::connections::{ConnectionLimit, SlotGuard};
@@ -87,6 +87,8 @@ pub struct ClientConnection {
     logged_in: watch::Sender<bool>,
     /// Whether the login was revoked.
     revoked: watch::Sender<bool>,
+    /// Locked while a request may revoke the login of its own connection.
+    revoking: Mutex<()>,
     /// Whether the client has closed its side.
     ended: watch::Sender<bool>,
     /// The connections of its listener, and its place among them once its user is known.
@@ -168,6 +170,7 @@ impl ClientConnection {
             client_id: OnceLock::new(),
             logged_in: watch::Sender::new(false),
             revoked: watch::Sender::new(false),
+            revoking: Mutex::new(()),
             ended: watch::Sender::new(false),
             users: Arc::default(),
             counted: OnceLock::new(),
@@ -212,10 +215,17 @@ impl ClientConnection {
         self.revoked.send_replace(true);
     }
 
+    /// Keeps the connection open until the guard is dropped, so that users who change their own password get
+    /// the response. No other request may be in progress.
+    pub async fn delay_revocation(&self) -> MutexGuard<'_, ()> {
+        self.revoking.lock().await
+    }
+
     /// Completes when the login is revoked.
     async fn revoked(&self) {
         // Cannot fail, because `self` owns the sender.
         let _ = self.revoked.subscribe().wait_for(|revoked| *revoked).await;
+        drop(self.revoking.lock().await);
     }
 
     /// Stores the client id of the first request that has one.

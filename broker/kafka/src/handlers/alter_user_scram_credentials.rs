@@ -3,7 +3,7 @@
 //! The client sends the salted password, never the password. A user who is named twice for one mechanism is
 //! `DUPLICATE_RESOURCE`, a credential to delete that does not exist `RESOURCE_NOT_FOUND`, an empty name or
 //! too few or many iterations `UNACCEPTABLE_CREDENTIAL` (`ScramControlManager`). The connections of a user
-//! whose credentials change are closed.
+//! whose credentials change are closed, but that of the request only after its response.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +38,7 @@ pub async fn handle(
         .filter_map(|(name, changes)| Some(((*name).to_owned(), changes.as_ref().ok()?.clone())));
     let valid: Vec<_> = valid.collect();
     let count = valid.len();
+    let _open = cx.client.delay_revocation().await;
     let altered = to_its_end(cx.access.clone().alter_users(valid)).await;
     let ended = || vec![Err(ControlError::Log(ErrorCode::NotController)); count];
     let mut altered = altered.unwrap_or_else(ended).into_iter();

@@ -11,8 +11,8 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedPr
 use rdkafka::types::RDKafkaErrorCode;
 use vltava_tests::harness::{Broker, Failed, RawClient, Tested, eventually, requests};
 
-use super::permissions::{Rules, TOPIC, WRITE};
-use super::{PASSWORD, connect_as, new_user, text};
+use super::permissions::{ALTER, CLUSTER, Rules, TOPIC, WRITE};
+use super::{PASSWORD, connect_as, new_user, set_password, text};
 
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 const ILLEGAL_SASL_STATE: i16 = 34;
@@ -141,6 +141,15 @@ pub(crate) fn deleted_user_is_disconnected(broker: &Broker) -> Tested {
     let mut client = connect_as(broker, &user)?;
     assert_eq!(send(&mut client, &user, Step::Metadata)?, 0);
     super::delete_user(broker, &user)?;
+    assert!(send(&mut client, &user, Step::Metadata).is_err(), "the connection continues");
+    Ok(())
+}
+
+pub(crate) fn change_of_own_password_gets_a_response(broker: &Broker) -> Tested {
+    let user = new_user(broker)?;
+    Rules::of(broker, &user)?.allow(CLUSTER, ALTER)?;
+    let mut client = connect_as(broker, &user)?;
+    set_password(&mut client, &user, "another")?;
     assert!(send(&mut client, &user, Step::Metadata).is_err(), "the connection continues");
     Ok(())
 }

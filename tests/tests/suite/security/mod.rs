@@ -54,6 +54,7 @@ fn add_access_control(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, permissions::forbidden_resource_looks_like_a_missing_one).takes(2, 50);
     suite.add_with(broker, permissions::delegation_tokens_are_disabled);
     suite.add_with(broker, login::login_must_come_first_in_every_order_of_requests).takes(2, 50);
+    suite.add_with(broker, login::change_of_own_password_gets_a_response).takes(2, 50);
     suite.add_with(broker, login::deleted_user_is_disconnected).takes(2, 50);
     suite.add_with(broker, login::librdkafka_writes_only_after_login_and_grant).takes(2, 50);
     suite.add_with(broker, pages::every_page_needs_its_permissions).takes(2, 50);
@@ -162,20 +163,25 @@ fn text(text: &str) -> StrBytes {
 /// Creates a user with a unique name, and [`PASSWORD`].
 pub(super) fn new_user(broker: &Broker) -> Tested<String> {
     let name = requests::unique("user");
+    set_password(&mut RawClient::connect(broker.bootstrap())?, &name, PASSWORD)?;
+    Ok(name)
+}
+
+fn set_password(client: &mut RawClient, user: &str, password: &str) -> Tested {
     let mechanism = ScramMechanism::Sha256;
     let salt = b"salt";
     let iterations = 4096;
-    let salted = mechanism.salted_password(PASSWORD, salt, iterations);
+    let salted = mechanism.salted_password(password, salt, iterations);
     let upsertion = ScramCredentialUpsertion::default()
-        .with_name(text(&name))
+        .with_name(text(user))
         .with_mechanism(mechanism as i8)
         .with_iterations(iterations as i32)
         .with_salt(salt.to_vec().into())
         .with_salted_password(salted.into());
     let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
-    let response = RawClient::connect(broker.bootstrap())?.call(0, &request)?;
+    let response = client.call(0, &request)?;
     assert_eq!(response.results[0].error_code, 0, "{response:?}");
-    Ok(name)
+    Ok(())
 }
 
 /// Deletes a [new user](new_user). Its ACLs stay.
