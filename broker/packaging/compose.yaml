@@ -8,6 +8,8 @@ services:
     pull_policy: never
     environment:
       VLTAVA_POSTGRES: "0.0.0.0:5433"
+      # Without a login, the PostgreSQL port rejects changes. This allows queries.
+      VLTAVA_CONSOLE_RECORDS_PUBLIC: "true"
     ports:
       - "127.0.0.1:9092:9092"
       - "127.0.0.1:5433:5433"

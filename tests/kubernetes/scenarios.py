@@ -5,6 +5,8 @@ import socket
 import struct
 import urllib.request
 
+import psycopg
+
 from load import PARTITIONS, RECORDS_PER_S, TOPIC, Reader, Writer
 from release import NAME, Release
 from support import attempt, log, until
@@ -227,6 +229,8 @@ def reinstall(kubelet, chart, directory):
     with urllib.request.urlopen(f"http://{release.host(NAME)}:8082/subjects", timeout=60) as response:
         assert json.load(response) == []
     assert not postgres_offers_tls(release)
+    with psycopg.connect(host=release.host(NAME), port=5433, user="anybody", autocommit=True) as session:
+        assert session.execute(f'SELECT _offset FROM "{TOPIC}" LIMIT 1').fetchone()
     log("uninstall, and install with another cluster domain")
     uninstall(release, observer)
     default_domain = kubelet.network.cluster_domain

@@ -29,6 +29,7 @@ external:
 restApi: false
 
 # Serves PostgreSQL clients inside Kubernetes on port 5433. With tlsSecret, they need TLS and a login.
+# Without it, they can only query, and the console shows records to everybody.
 postgres: false
 
 # Keys of `vltava settings`, such as num.partitions: 6. Quote numbers with more than 15 digits.

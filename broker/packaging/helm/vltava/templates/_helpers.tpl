@@ -41,6 +41,9 @@ app.kubernetes.io/component: broker
   {{- $_ := set $fixed "cluster.first.user.file" "/etc/vltava/secret/admin.properties" }}
   {{- $_ := set $fixed "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer" }}
   {{- $_ := set $settings "super.users" "User:admin" }}
+{{- else if .Values.postgres }}
+  {{- /* The port would reject queries, although the same clients can read all records with Kafka's protocol. */}}
+  {{- $_ := set $settings "console.records.public" true }}
 {{- end }}
 {{- with .Values.external.domain }}
   {{- $_ := required "external.domain needs tlsSecret: the cluster would be open to everybody" $.Values.tlsSecret }}
