@@ -224,6 +224,9 @@ impl StartError {
         let out = Self::out(reason, peers, log_dir).await;
         if matches!(out, Self::Out(_, ADVICE_MOVE)) {
             log_dir.forfeit();
+        } else {
+            // Otherwise, the copy would reach the epoch of the original after enough restarts.
+            log_dir.lower_epoch(peers.own().broker_epoch.saturating_sub(1));
         }
         out
     }

@@ -344,6 +344,11 @@ impl LogDir {
         self.change_node(|node| node.directory_epoch += 1);
     }
 
+    /// Returns to the `epoch` from before this start, which the other nodes have rejected.
+    pub fn lower_epoch(&self, epoch: u64) {
+        self.change_node(|node| node.directory_epoch = epoch);
+    }
+
     /// The durable epoch of this directory. The next start begins above it.
     pub fn saved_epoch(&self) -> u64 {
         self.saved_epoch.load(Ordering::Relaxed)

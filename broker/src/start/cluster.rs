@@ -329,7 +329,8 @@ pub(super) fn observe_controllers(
         let members = &image.controllers.members;
         peers.learn_keys(members);
         peers.set_addresses(&addresses(members));
-        // With a list from before its admission, this node would consider itself removed at its next start.
+        // A record that cannot be applied may end the replay before this node's admission. With that list, it
+        // would consider itself removed at its next start.
         if is_listed(group_zero.replica_id(), before) || is_listed(group_zero.replica_id(), image) {
             partitions.log_dir().save_controllers(members.clone());
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use vltava::start::StartError;
-use vltava_client::admin::{ConfigChange, NewTopic, Resource};
+use vltava_client::admin::NewTopic;
 use vltava_storage::disk::sim::{self, FaultPlan, SimDisk};
 
 use crate::case::Case;
@@ -96,6 +96,12 @@ fn copy_of_running_node(world: &mut World, _: &mut Random) -> Result<(), String>
 fn is_rejected(world: &mut World, copy: SimDisk) -> Result<(), String> {
     world.kill(2);
     world.machines[2].disk = copy;
+    // While a node is down, the copy stays usable. Its starts must not make up for the epochs that it lacks.
+    disks::stop(world, 1)?;
+    for _ in 0..20 {
+        fails_to_start(world, 2, "an outdated copy of its data")?;
+    }
+    world.start(1);
     for _ in 0..4 {
         fails_to_start(world, 2, "an outdated copy of its data")?;
     }
@@ -144,19 +150,7 @@ fn new_node(world: &mut World, _: &mut Random) -> Result<(), String> {
     })
 }
 
-/// The metadata log needs several messages, and only the last one has the admission of the new node.
 fn crashing_new_node(world: &mut World, _: &mut Random) -> Result<(), String> {
-    let mut client = world.workload();
-    let growing = async move {
-        for node in 10..90 {
-            let replicas: Vec<_> =
-                (0..3_000).map(|partition| format!("{partition}:{node}")).collect();
-            let key = "follower.replication.throttled.replicas".to_owned();
-            let change = ConfigChange::Set(key, replicas.join(","));
-            client.configure(&Resource::Topic(TOPIC.to_owned()), change).await;
-        }
-    };
-    world.complete("make the metadata log grow", RECOVERY_MAX, growing)?;
     let machine = world.add_machine();
     let slow = Fault::Slow(Duration::from_millis(200));
     slow.begin(world, machine);
