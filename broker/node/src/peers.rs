@@ -263,12 +263,13 @@ impl Peers {
         self.crashes.hear(node, &member.crashes);
         let mut process = peer.process.lock();
         let before = process.replace(member.process());
-        if before != Some(member.process()) {
-            // Under the lock, or another link of the new process could deliver its announcements first.
-            if before.is_some() {
-                self.leaders.depose(node);
-            }
-            drop(process);
+        let is_new = before != Some(member.process());
+        // Under the lock, or another link of the new process could deliver its announcements first.
+        if is_new && before.is_some() {
+            self.leaders.depose(node);
+        }
+        drop(process);
+        if is_new || peer.has_reported_other_address(member) {
             peer.on_reported(member);
         }
     }

@@ -360,8 +360,7 @@ pub(super) fn observe_topics(
     });
 }
 
-/// Starts the listener for other nodes, if there is one. Also waits in the background for other nodes to
-/// reject this one as an older copy; it then leaves the cluster.
+/// Starts the listener for other nodes, if there is one.
 pub(super) fn listen(
     listener: Option<TcpListener>,
     peers: &Arc<Peers>,
@@ -370,17 +369,6 @@ pub(super) fn listen(
     address: &str,
 ) -> (Option<Task>, Arc<PeerHandlers>) {
     peers.listens_at(address);
-    let is_old_copy = peers.is_old_copy();
-    let log_dir = Arc::downgrade(partitions.log_dir());
-    let others = Arc::downgrade(peers);
-    tasks::spawn(async move {
-        if is_old_copy.await
-            && let (Some(log_dir), Some(peers)) = (log_dir.upgrade(), others.upgrade())
-        {
-            let reason = StartError::old_copy(&peers, &log_dir).await;
-            tracing::error!(%reason, "this node has left the cluster");
-        }
-    });
     let founders = flags.cluster.peers.keys().copied().collect();
     let handlers = PeerHandlers::new(partitions, peers, address, founders);
     let failures = partitions.log_dir().failures.clone();

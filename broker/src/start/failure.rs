@@ -29,13 +29,21 @@ async fn missed_exclusion(kernel: &Kernel) -> Exclusion {
         let image = controller.image();
         image.controllers.members.iter().any(|it| it.replica == replica && !it.leaves)
     };
+    // The nodes that reject this one may be the outdated ones.
+    let has_majority = async || {
+        controller.newest_image().await.is_ok() && controller.group_zero().voters() != [replica]
+    };
     loop {
         tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
-        if !peers.rejections().is_empty()
-            && stays()
-            && let Some(exclusion) =
-                founding::check_exclusion(peers, partitions.log_dir(), replica).await
-        {
+        if peers.rejections().is_empty() || !stays() {
+            continue;
+        }
+        let exclusion = tokio::select! {
+            biased;
+            true = has_majority() => None,
+            exclusion = founding::check_exclusion(peers, partitions.log_dir(), replica) => exclusion,
+        };
+        if let Some(exclusion) = exclusion {
             return exclusion;
         }
     }

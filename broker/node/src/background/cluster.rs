@@ -113,7 +113,9 @@ async fn send_heartbeats(kernel: Arc<Kernel>) {
         let replica = kernel.controller.group_zero().replica_id();
         let keys = kernel.peers.own_keys(kernel.issued.as_deref());
         let version = kernel.controller.image().version;
-        if kernel.peers.send_heartbeats(log_dir.saved_epoch(), replica, keys, version).await {
+        // No epoch is saved before the first flush round.
+        let epoch = log_dir.saved_epoch().max(kernel.peers.own().broker_epoch);
+        if kernel.peers.send_heartbeats(epoch, replica, keys, version).await {
             kernel.controller.lose_metadata();
         }
         log_dir.raise_epoch();

@@ -126,6 +126,19 @@ async fn all_addresses_of_a_node_are_tried_in_turn_also_after_rejections() {
 }
 
 #[tokio::test]
+async fn clone_with_the_same_epoch_is_rejected_until_it_has_replaced_the_original() {
+    let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
+    peers.set_timeout_ms(TIMEOUT.as_millis() as u32);
+    let at = |address: &str| NodeIdentity { address: address.to_owned(), ..identity(2) };
+    let [original, clone] = ["127.0.0.1:1", "127.0.0.1:2"].map(at);
+    for (connected, other) in [(&original, &clone), (&clone, &original)] {
+        peers.add_member(connected);
+        peers.heard(NodeId(2), connected.broker_epoch);
+        assert!(peers.is_taken(other) && !peers.is_taken(connected));
+    }
+}
+
+#[tokio::test]
 async fn reported_address_does_not_replace_one_that_has_reached_the_same_process() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -276,6 +276,47 @@ pub(crate) fn clone_of_a_running_node_serves_no_client() -> Tested {
     await_response(cluster.node(3).admin(), 200, "ready")
 }
 
+/// Starts the nodes from 2 on, which listen for other nodes at `addresses`.
+fn join_as_voters(members: &str, addresses: &[String]) -> Tested<Vec<Broker>> {
+    let others = (2..).zip(addresses).map(|(node, address): (usize, _)| {
+        let options = BrokerOptions::new(BINARY).argument("--node-id").argument(&node.to_string());
+        Broker::start(options.joining(members, address))
+    });
+    let others = others.collect::<Tested<Vec<_>>>()?;
+    eventually("all nodes are voters", || {
+        let mut status = vltava();
+        status.args(["cluster", "status", "--bootstrap", others[0].bootstrap()]);
+        let status = process::run(&mut status, b"", TIMEOUT)?.stdout;
+        let is_voter = |line: &&str| line.ends_with(" voter") || line.ends_with(" leader");
+        Ok(status.lines().filter(is_voter).count() == NODES)
+    })?;
+    Ok(others)
+}
+
+/// The first node returns with a copy from the time when it was alone, and denies that the others are members.
+pub(crate) fn majority_keeps_running_beside_a_copy_from_before_it_joined() -> Tested {
+    /// The other nodes make this many attempts in several checks of their membership.
+    const REJECTIONS: usize = 100;
+    let addresses = Cluster::peer_addresses(NODES)?;
+    let members = addresses.join(",");
+    let mut first = Broker::start(BrokerOptions::new(BINARY).stable_port()?)?;
+    first.terminate()?;
+    let copy = copied(&first)?;
+    first.next_joining(&members, &addresses[0]);
+    first.restart()?;
+    let mut others = join_as_voters(&members, &addresses[1..])?;
+    requests::create_topic(&mut RawClient::connect(first.bootstrap())?, "grown", 1, &[])?;
+    first.terminate()?;
+    let options = BrokerOptions::new(BINARY).data_dir(&copy);
+    let outdated = Broker::start(options.joining(&members, &addresses[0]))?;
+    eventually("the copy keeps rejecting the other nodes", || {
+        for other in &mut others {
+            assert!(other.is_running()?, "{}", other.stderr_tail());
+        }
+        Ok(outdated.stderr()?.matches("is not a member of the cluster").count() >= REJECTIONS)
+    })
+}
+
 /// A single broker grows into a cluster, and then loses its disk. All nodes have the same `--join`, which
 /// also names the node itself and one that does not exist.
 pub(crate) fn first_node_of_a_grown_cluster_rejoins_with_an_empty_disk() -> Tested {
@@ -290,18 +331,7 @@ pub(crate) fn first_node_of_a_grown_cluster_rejoins_with_an_empty_disk() -> Test
     first.terminate()?;
     first.next_joining(&members, &addresses[1]);
     first.restart()?;
-    let others = (2..=NODES).map(|node| {
-        let options = BrokerOptions::new(BINARY).argument("--node-id").argument(&node.to_string());
-        Broker::start(options.joining(&members, &addresses[node]))
-    });
-    let others = others.collect::<Tested<Vec<_>>>()?;
-    eventually("all nodes are voters", || {
-        let mut status = vltava();
-        status.args(["cluster", "status", "--bootstrap", others[0].bootstrap()]);
-        let status = process::run(&mut status, b"", TIMEOUT)?.stdout;
-        let is_voter = |line: &&str| line.ends_with(" voter") || line.ends_with(" leader");
-        Ok(status.lines().filter(is_voter).count() == NODES)
-    })?;
+    let others = join_as_voters(&members, &addresses[2..])?;
     // After one more change of the metadata, a majority knows the new voters.
     requests::create_topic(&mut RawClient::connect(first.bootstrap())?, "grown", 1, &[])?;
 
