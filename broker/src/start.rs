@@ -216,12 +216,7 @@ impl StartError {
     /// The error for a directory that is an old copy. Makes it unusable, unless too few other nodes
     /// are up to have all data.
     async fn old_copy(peers: &Peers, log_dir: &LogDir) -> Self {
-        let node = peers.own_id();
-        let reason = format!(
-            "node {node} was started from an outdated copy of its data, and has lost the votes \
-             and acknowledgements that it has sent since"
-        );
-        let out = Self::out(reason, peers, log_dir).await;
+        let out = Self::out(old_copy_reason(peers.own_id()), peers, log_dir).await;
         if matches!(out, Self::Out(_, ADVICE_MOVE)) {
             log_dir.forfeit();
         } else {
@@ -235,6 +230,13 @@ impl StartError {
         let is_filled = founding::can_be_filled(peers, &log_dir.node()).await;
         Self::Out(reason, if is_filled { ADVICE_MOVE } else { ADVICE_KEEP })
     }
+}
+
+fn old_copy_reason(node: NodeId) -> String {
+    format!(
+        "node {node} was started from an outdated copy of its data, and has lost the votes and \
+         acknowledgements that it has sent since"
+    )
 }
 
 /// A running node, with everything that must be stopped on shutdown.
@@ -410,6 +412,13 @@ async fn observe_metadata(
     loader.subscribe(move |before, image| live.follow(before, image));
     if !can_follow {
         return Ok(cluster::Registering::default());
+    }
+    // A copy from before the cluster grew knows no node that could reject it.
+    if cluster.controllers.len() == 1
+        && let Some(highest) = founding::highest_replica_at(peers, &node.config.flags.cluster).await
+        && highest.0 >= loader.image().next_controller_id
+    {
+        return Err(StartError::Out(old_copy_reason(node.node_id), ADVICE_MOVE));
     }
     cluster::observe_controllers(loader, controller, partitions, peers);
     cluster::observe_topics(loader, partitions, &peers.own());

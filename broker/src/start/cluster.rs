@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 use vltava_base::clock::Clock;
 use vltava_base::resources::Resources;
 use vltava_base::supervisor::Supervisor;
@@ -47,6 +48,9 @@ use crate::peer_handlers::PeerHandlers;
 const RESOLVE_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between two attempts to register.
 const REGISTER_PAUSE: Duration = Duration::from_millis(500);
+/// How long the links of a starting node may need to try all addresses of the other nodes.
+const LINKS_WAIT: Duration = Duration::from_millis(500);
+const LINKS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Binds the listener for other nodes, if there is one. Also returns the [address](own_address) at which they
 /// reach it.
@@ -517,12 +521,18 @@ impl Registering {
         stage: &Stage,
     ) -> Result<(), StartError> {
         let replica = group_zero.replica_id();
+        let votes_alone = || group_zero.voters() == [replica];
         let registration = async {
             let end = self.ended().await;
             // The only voter registers without the other nodes, so that proves nothing.
-            (end != End::Registered || group_zero.voters() != [replica]).then_some(end)
+            (end != End::Registered || !votes_alone()).then_some(end)
         };
         let asking = async {
+            // Any other node gives its links enough time, because it waits for a leader.
+            let deadline = Instant::now() + LINKS_WAIT;
+            while votes_alone() && !peers.are_all_alive() && Instant::now() < deadline {
+                tokio::time::sleep(LINKS_POLL_INTERVAL).await;
+            }
             while peers.is_duplicate() {
                 stage.set("waiting until no other process runs with this node's id");
                 tokio::time::sleep(REGISTER_PAUSE).await;

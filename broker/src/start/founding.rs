@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::task::JoinSet;
 use uuid::Uuid;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::broker::ClusterFlags;
@@ -163,6 +164,25 @@ pub(super) async fn await_controller(
     stage: &Stage,
 ) -> Result<(), StartError> {
     join(peers, node, &other_addresses(node, flags), address, stage).await.map(drop)
+}
+
+/// The highest replica id among the members of this node's cluster, as known to the nodes that `flags` name.
+/// It asks all of them at once.
+pub(super) async fn highest_replica_at(
+    peers: &Arc<Peers>,
+    flags: &ClusterFlags,
+) -> Option<ReplicaId> {
+    let to_join = flags.join.iter().flat_map(|members| members.split(',').map(str::trim));
+    let founders = flags.peers.iter().filter(|(node, _)| **node != peers.own_id());
+    let ask = |address: &str| {
+        let (peers, address) = (peers.clone(), address.to_owned());
+        async move { peers.ask_at(&address, &DescribeNode).await.ok() }
+    };
+    let asking: JoinSet<_> = to_join.chain(founders.map(|(_, it)| it.as_str())).map(ask).collect();
+    let cluster_id = peers.own().cluster_id;
+    let described = asking.join_all().await.into_iter().flatten();
+    let members = described.filter(|it| it.cluster_id == cluster_id).flat_map(|it| it.controllers);
+    members.map(|it| it.replica).max()
 }
 
 /// Whether this node has given up its replica of the metadata.

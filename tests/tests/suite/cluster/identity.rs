@@ -294,9 +294,7 @@ fn join_as_voters(members: &str, addresses: &[String]) -> Tested<Vec<Broker>> {
 }
 
 /// The first node returns with a copy from the time when it was alone, and denies that the others are members.
-pub(crate) fn majority_keeps_running_beside_a_copy_from_before_it_joined() -> Tested {
-    /// The other nodes make this many attempts in several checks of their membership.
-    const REJECTIONS: usize = 100;
+pub(crate) fn copy_from_before_the_cluster_grew_stops_no_other_node() -> Tested {
     let addresses = Cluster::peer_addresses(NODES)?;
     let members = addresses.join(",");
     let mut first = Broker::start(BrokerOptions::new(BINARY).stable_port()?)?;
@@ -308,12 +306,18 @@ pub(crate) fn majority_keeps_running_beside_a_copy_from_before_it_joined() -> Te
     requests::create_topic(&mut RawClient::connect(first.bootstrap())?, "grown", 1, &[])?;
     first.terminate()?;
     let options = BrokerOptions::new(BINARY).data_dir(&copy);
-    let outdated = Broker::start(options.joining(&members, &addresses[0]))?;
-    eventually("the copy keeps rejecting the other nodes", || {
+    let rejected = Broker::start(options.clone().joining(&members, &addresses[0]));
+    let reason = rejected.err().and_then(|it| it.message().map(str::to_owned)).unwrap_or_default();
+    assert!(reason.contains("an outdated copy of its data"), "{reason}");
+    // Without their addresses, the copy cannot ask the other nodes.
+    let _outdated = Broker::start(options.joining(&addresses[0], &addresses[0]))?;
+    // This finding appears after several checks of their membership.
+    eventually("the other nodes report the rejection", || {
         for other in &mut others {
             assert!(other.is_running()?, "{}", other.stderr_tail());
         }
-        Ok(outdated.stderr()?.matches("is not a member of the cluster").count() >= REJECTIONS)
+        let logs = others.iter().map(Broker::stderr).collect::<Tested<String>>()?;
+        Ok(logs.contains("Other nodes reject node"))
     })
 }
 
@@ -331,7 +335,7 @@ pub(crate) fn first_node_of_a_grown_cluster_rejoins_with_an_empty_disk() -> Test
     first.terminate()?;
     first.next_joining(&members, &addresses[1]);
     first.restart()?;
-    let others = join_as_voters(&members, &addresses[2..])?;
+    let _others = join_as_voters(&members, &addresses[2..])?;
     // After one more change of the metadata, a majority knows the new voters.
     requests::create_topic(&mut RawClient::connect(first.bootstrap())?, "grown", 1, &[])?;
 

@@ -78,7 +78,7 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(moves::check_ids_counts_a_node_that_is_down).takes(8, 20);
     suite.add(identity::duplicate_node_id_is_rejected).takes(8, 20);
     suite.add(identity::clone_of_a_running_node_serves_no_client).takes(8, 20);
-    suite.add(identity::majority_keeps_running_beside_a_copy_from_before_it_joined).takes(15, 10);
+    suite.add(identity::copy_from_before_the_cluster_grew_stops_no_other_node).takes(20, 10);
     suite.add(identity::first_node_of_a_grown_cluster_rejoins_with_an_empty_disk).takes(8, 20);
     suite.add(identity::wrong_clock_deletes_nothing).takes(8, 20);
     suite.add(identity::corrected_clock_deletes_no_offsets).takes(8, 20);
