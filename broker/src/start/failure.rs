@@ -4,7 +4,7 @@ use vltava_node::Kernel;
 use vltava_node::partition::Waiter;
 
 use super::StartError;
-use super::founding::{self, Exclusion, MEMBERSHIP_CHECK_INTERVAL};
+use super::founding::{self, Evidence, Exclusion, MEMBERSHIP_CHECK_INTERVAL};
 
 /// See [`RunningNode::failure`](super::RunningNode::failure).
 pub(super) async fn watch(kernel: &Kernel) -> StartError {
@@ -24,12 +24,13 @@ pub(super) async fn watch(kernel: &Kernel) -> StartError {
 /// A node that has followed its own removal has no such partitions, and runs until an operator stops it.
 async fn missed_exclusion(kernel: &Kernel) -> Exclusion {
     let Kernel { controller, partitions, peers, .. } = kernel;
+    let log_dir = partitions.log_dir();
     let replica = controller.group_zero().replica_id();
     let stays = || {
         let image = controller.image();
         image.controllers.members.iter().any(|it| it.replica == replica && !it.leaves)
     };
-    // The nodes that reject this one may be the outdated ones.
+    // Without a proof, the nodes that reject this one may be the outdated ones.
     let has_majority = async || {
         controller.newest_image().await.is_ok() && controller.group_zero().voters() != [replica]
     };
@@ -38,10 +39,12 @@ async fn missed_exclusion(kernel: &Kernel) -> Exclusion {
         if peers.rejections().is_empty() || !stays() {
             continue;
         }
-        let exclusion = tokio::select! {
-            biased;
-            true = has_majority() => None,
-            exclusion = founding::check_exclusion(peers, partitions.log_dir(), replica) => exclusion,
+        let exclusion = match founding::ask_for_evidence(peers, log_dir.node(), replica).await {
+            Some(Evidence::Proof(exclusion)) => Some(exclusion),
+            Some(Evidence::Majority(_)) if !has_majority().await => {
+                founding::check_exclusion(peers, log_dir, replica).await
+            }
+            _ => None,
         };
         if let Some(exclusion) = exclusion {
             return exclusion;

@@ -179,10 +179,12 @@ pub(super) async fn highest_replica_at(
         async move { peers.ask_at(&address, &DescribeNode).await.ok() }
     };
     let asking: JoinSet<_> = to_join.chain(founders.map(|(_, it)| it.as_str())).map(ask).collect();
-    let cluster_id = peers.own().cluster_id;
+    let own = peers.own();
+    let is_other_member = |it: &NodeDescription| {
+        it.cluster_id == own.cluster_id && it.directory_id != own.directory_id
+    };
     let described = asking.join_all().await.into_iter().flatten();
-    let members = described.filter(|it| it.cluster_id == cluster_id).flat_map(|it| it.controllers);
-    members.map(|it| it.replica).max()
+    described.filter(is_other_member).flat_map(|it| it.controllers).map(|it| it.replica).max()
 }
 
 /// Whether this node has given up its replica of the metadata.
@@ -215,7 +217,7 @@ pub(super) enum Exclusion {
 
 /// What the responses of the other nodes say about an exclusion.
 #[derive(PartialEq, Eq, Debug)]
-enum Evidence {
+pub(super) enum Evidence {
     /// A node has newer metadata that excludes this one.
     Proof(Exclusion),
     /// Most members exclude this node, but they may not have applied its admission yet.
@@ -254,7 +256,7 @@ pub(super) async fn check_exclusion(
 }
 
 /// Asks all other nodes at once, so that an unreachable one does not delay a proof.
-async fn ask_for_evidence(
+pub(super) async fn ask_for_evidence(
     peers: &Arc<Peers>,
     node: NodeState,
     replica: ReplicaId,

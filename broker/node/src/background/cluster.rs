@@ -118,6 +118,9 @@ async fn send_heartbeats(kernel: Arc<Kernel>) {
         if kernel.peers.send_heartbeats(epoch, replica, keys, version).await {
             kernel.controller.lose_metadata();
         }
-        log_dir.raise_epoch();
+        // A rejected copy must not reach the epoch of the original.
+        if !kernel.peers.has_left() {
+            log_dir.raise_epoch();
+        }
     }
 }

@@ -36,7 +36,7 @@ impl Peer {
         });
     }
 
-    /// Whether the first hello with the directory id and the broker epoch of `process` had another address.
+    /// Whether the last process had the directory id and the broker epoch of `process`, but another address.
     pub(super) fn has_reported_other_address(&self, process: &NodeIdentity) -> bool {
         let is_known = *self.process.lock() == Some(process.process());
         let reported = &self.history.lock().reported;
