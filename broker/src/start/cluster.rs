@@ -509,8 +509,8 @@ impl Registering {
     }
 
     /// Fails if the other nodes know that the cluster has continued without this node's replica `group_zero`,
-    /// and waits while they know another process as this node. This node would acknowledge records in replicas
-    /// that the cluster does not use.
+    /// and waits while they know another process as this node. This node would acknowledge records in
+    /// replicas that the cluster does not use.
     ///
     /// It returns early if the other nodes accept the registration.
     pub(super) async fn check_membership(

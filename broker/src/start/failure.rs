@@ -52,8 +52,8 @@ async fn missed_exclusion(kernel: &Kernel) -> Exclusion {
     }
 }
 
-/// Completes if this node's metadata is damaged and other nodes have it. `members` returns the number of nodes
-/// in the cluster.
+/// Completes if this node's metadata is damaged and other nodes have it. `members` returns the number of
+/// nodes in the cluster.
 pub(super) async fn lost_metadata(kernel: &Kernel, members: impl Fn() -> usize) -> StartError {
     let Kernel { controller, partitions, .. } = kernel;
     let waiter = Waiter::new();

@@ -293,7 +293,7 @@ fn join_as_voters(members: &str, addresses: &[String]) -> Tested<Vec<Broker>> {
     Ok(others)
 }
 
-/// The first node returns with a copy from the time when it was alone, and denies that the others are members.
+/// The first node returns with a copy from the time when it was alone, and rejects the others.
 pub(crate) fn copy_from_before_the_cluster_grew_stops_no_other_node() -> Tested {
     let addresses = Cluster::peer_addresses(NODES)?;
     let members = addresses.join(",");
