@@ -291,7 +291,7 @@ async fn a_client_that_does_not_read_is_not_read_either() {
 
 #[tokio::test]
 async fn a_panic_ends_the_connection_after_the_responses_before_it() {
-    for kind in [b'!', b'?'] {
+    for kind in *b"!?" {
         let mut fixture = fixture(1 << 16);
         let gate = fixture.script.gate(1);
         fixture.send(&[(b'p', 1), (kind, 2), (b'n', 3)]).await;
