@@ -52,6 +52,7 @@ pub struct BrokerOptions {
     /// Replaces the default deadlines for its start and its stop.
     deadline: Option<Duration>,
     memory_peak: Option<MemoryPeak>,
+    is_sampling_paused: bool,
 }
 
 impl BrokerOptions {
@@ -68,6 +69,7 @@ impl BrokerOptions {
             launcher: Vec::new(),
             deadline: None,
             memory_peak: None,
+            is_sampling_paused: false,
         }
     }
 
@@ -82,6 +84,13 @@ impl BrokerOptions {
     #[must_use]
     pub fn sample_memory(mut self, peak: &MemoryPeak) -> Self {
         self.memory_peak = Some(peak.clone());
+        self
+    }
+
+    /// Whether [`sample_memory`](Self::sample_memory) omits the processes that start from now on.
+    #[must_use]
+    pub fn pause_sampling(mut self, is_paused: bool) -> Self {
+        self.is_sampling_paused = is_paused;
         self
     }
 
@@ -540,7 +549,9 @@ impl Broker {
             .args(&self.options.arguments)
             .envs(self.options.environment.iter().map(|(name, value)| (name, value)));
         let process = Process::start_with_stderr(&mut command, stderr)?;
-        if let Some(peak) = &self.options.memory_peak {
+        if let Some(peak) = &self.options.memory_peak
+            && !self.options.is_sampling_paused
+        {
             peak.follow(&process)?;
         }
         Ok(self.process.insert(process))

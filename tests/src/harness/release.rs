@@ -63,6 +63,8 @@ impl Release {
 
     /// Makes a new broker run as this release.
     pub fn options(self, options: BrokerOptions) -> BrokerOptions {
+        // Earlier releases exceed `memory.bytes` while another node catches up.
+        let options = options.pause_sampling(self.real_binary().is_some());
         let pipelines = self.real_pipelines().filter(|_| options.has_argument("--counts"));
         match pipelines.or_else(|| self.real_binary()) {
             Some(binary) => options.substitute(Some(binary)).without_environment(NEWEST_VERSION),
