@@ -179,12 +179,11 @@ pub(super) async fn highest_replica_at(
         async move { peers.ask_at(&address, &DescribeNode).await.ok() }
     };
     let asking: JoinSet<_> = to_join.chain(founders.map(|(_, it)| it.as_str())).map(ask).collect();
-    let own = peers.own();
-    let is_other_member = |it: &NodeDescription| {
-        it.cluster_id == own.cluster_id && it.directory_id != own.directory_id
-    };
+    let cluster_id = peers.own().cluster_id;
+    // A list with one member shows no growth, and may be this node's own.
+    let has_grown = |it: &NodeDescription| it.cluster_id == cluster_id && it.controllers.len() > 1;
     let described = asking.join_all().await.into_iter().flatten();
-    described.filter(is_other_member).flat_map(|it| it.controllers).map(|it| it.replica).max()
+    described.filter(has_grown).flat_map(|it| it.controllers).map(|it| it.replica).max()
 }
 
 /// Whether this node has given up its replica of the metadata.
