@@ -501,13 +501,13 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         if high_watermark > inner.state.applied() {
             return Some(Turn::Replay(inner.state.applied()));
         }
+        inner.load_failure = None;
         let has_uncommitted_appends = inner
             .unloaded_at
             .is_some_and(|(epoch, end)| epoch == leadership.epoch && high_watermark < end);
         if !leadership.is_leader || !leadership.confirmed || has_uncommitted_appends {
             return Some(Turn::Wait(None));
         }
-        inner.load_failure = None;
         let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
         inner.state.update_metadata(&self.image.lock());
         inner.state.on_elected(leadership.epoch, now, &mut log, &mut inner.replies);

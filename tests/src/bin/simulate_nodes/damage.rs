@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use vltava_client::EARLIEST;
 use vltava_metadata::ClusterVersion;
+use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::record::batch::MAGIC_AT;
 use vltava_storage::disk::Disk;
+use vltava_storage::paths::replica_dir;
 
 use crate::case::Case;
 use crate::checks::{self, RECOVERY_MAX};
 use crate::disks::{self, Batch, CONSUMER_LAG, await_intact};
+use crate::groups;
 use crate::history::Random;
 use crate::operator::{self, reassign};
 use crate::workload::{PARTITIONS, TOPIC};
@@ -36,6 +39,7 @@ pub(crate) const CASES: &[Case] = &[
         damaged_controller,
     )
     .scrubbed(),
+    Case::new("follower reports no coordinator problem after its repair", damaged_group_offsets),
 ];
 
 const PARTITION: PartitionIndex = PARTITIONS[0];
@@ -218,4 +222,32 @@ fn damaged_controller(world: &mut World, _: &mut Random) -> Result<(), String> {
     checks::all_serve(world)?;
     disks::restart(world, leader)?;
     operator::become_healthy(world)
+}
+
+/// A follower replays the offsets of the groups at its start, and so finds the damage. It does not lead later.
+fn damaged_group_offsets(world: &mut World, _: &mut Random) -> Result<(), String> {
+    let member = groups::commit_offsets(world.workload());
+    world.clients.spawn(member);
+    world.run_for(PATIENCE)?;
+    let follower = |machine| {
+        let replicas = world.node(machine)?.partitions.all().into_iter();
+        let offsets = replicas.filter(|it| &*it.tp().topic == OFFSETS_TOPIC);
+        let used = offsets.max_by_key(|it| it.view().high_watermark)?;
+        (!used.leadership().is_leader).then(|| (machine, replica_dir(used.replica_id())))
+    };
+    let (machine, dir) = ALL.into_iter().find_map(follower).ok_or("no node follows the offsets")?;
+    disks::stop(world, machine)?;
+    let mut files = world.machines[machine].disk.tree().into_iter();
+    let segment = files
+        .find(|(path, _)| path.starts_with(&dir) && path.extension().is_some_and(|it| it == "log"));
+    let (path, content) = segment.ok_or("the replica has no segment")?;
+    let name = content.windows(TOPIC.len()).position(|it| it == TOPIC.as_bytes());
+    disks::flip(world, machine, &path, name.ok_or("no record names the topic")? as u64);
+    world.start(machine);
+    world.run_until(RECOVERY_MAX, |world| {
+        let is_repaired = world.machines[machine].disk.tree().get(&path).is_some_and(|now| {
+            now.windows(TOPIC.len()).position(|it| it == TOPIC.as_bytes()) == name
+        });
+        is_repaired.then_some(()).ok_or_else(|| "the batch is not repaired".to_owned())
+    })
 }

@@ -21,7 +21,7 @@ fn nodes_are_suspended_replaced_added_and_removed() {
 }
 
 fn damaged_records_are_repaired_or_kept() {
-    simulate("damage", 1, 10);
+    simulate("damage", 1, 11);
 }
 
 fn disasters_lose_only_what_plans_name() {
