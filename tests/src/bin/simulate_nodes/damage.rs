@@ -224,7 +224,7 @@ fn damaged_controller(world: &mut World, _: &mut Random) -> Result<(), String> {
     operator::become_healthy(world)
 }
 
-/// A follower replays the offsets of the groups at its start, and so finds the damage. It does not lead later.
+/// A follower replays the offsets of the groups at its start, and so finds the damage. It never leads.
 fn damaged_group_offsets(world: &mut World, _: &mut Random) -> Result<(), String> {
     let member = groups::commit_offsets(world.workload());
     world.clients.spawn(member);
