@@ -285,10 +285,10 @@ impl TaskNotes {
     }
 
     fn admit_next(&mut self, at: i64) -> bool {
-        self.leave();
         let now = Instant::now();
         let crashes = self.crashes(at);
         if crashes >= CRASHES_MAX {
+            self.clear();
             self.until = Offset(at);
             return false;
         }
@@ -296,6 +296,9 @@ impl TaskNotes {
         if crashes > 0 || self.is_single_step() {
             self.be_alone();
         } else {
+            if self.is_alone {
+                self.clear();
+            }
             let took = self.noted.map_or(RANGE_TIME, |noted| now - noted).as_nanos().max(1);
             let fits = RANGE_TIME.as_nanos() * u128::from(self.length.unsigned_abs()) / took;
             let length = i64::try_from(fits).unwrap_or(RANGE_MAX);
@@ -337,8 +340,8 @@ impl TaskNotes {
     fn admit_alone(&mut self, due: Timestamp, name: &[u8]) -> bool {
         let at = i64::MIN + (stable_hash(&[name]) & (u64::MAX >> 2)) as i64;
         self.until = Offset(i64::MIN);
-        self.leave();
         if self.crashes(at) >= CRASHES_MAX {
+            self.clear();
             return false;
         }
         self.be_alone();
@@ -392,7 +395,6 @@ impl TaskNotes {
 
     /// Clears the note, because its work is done.
     pub fn clear(&mut self) {
-        self.leave();
         if self.notes.write.is_some() {
             self.until = Offset(i64::MIN);
             self.noted = None;
@@ -400,6 +402,7 @@ impl TaskNotes {
                 self.save();
             }
         }
+        self.leave();
     }
 
     /// Whether other records wait until this one is done.
@@ -441,12 +444,17 @@ impl TaskNotes {
         self.single_step_until.is_some_and(|until| Instant::now() < until)
     }
 
+    /// Waits until it is this task's turn. It has no note meanwhile, because the record of another task may
+    /// crash the process.
     fn be_alone(&mut self) {
-        self.notes.enter();
-        self.is_alone = true;
+        if !self.is_alone {
+            self.clear();
+            self.notes.enter();
+            self.is_alone = true;
+        }
     }
 
-    /// Lets other records run again.
+    /// Lets other records run again. The note must be cleared first, or it would be blamed for their crash.
     fn leave(&mut self) {
         if std::mem::take(&mut self.is_alone) {
             self.notes.leave();

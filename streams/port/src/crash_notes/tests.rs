@@ -71,6 +71,43 @@ fn record_fails_after_two_crashes() {
 }
 
 #[test]
+fn finished_record_is_not_noted_while_another_runs_alone() {
+    let file = File::default();
+    let process = file.process();
+    let mut task = notes(&process, 0);
+    task.note.crashes = vec![
+        Crash { from: 6, until: 7, times: 2, due: None },
+        Crash { from: 0, until: 10, times: 1, due: None },
+    ];
+    assert_eq!(work(&mut task, 0..7), [6]);
+    assert!(!task.is_alone());
+    // The record of another task crashes the process now.
+    let mut task = notes(&file.crash().process(), 0);
+    assert_eq!(work(&mut task, 0..10), [6]);
+}
+
+#[test]
+fn finished_record_is_not_noted_while_its_task_waits_to_run_alone() {
+    let (written, writes) = std::sync::mpsc::channel();
+    let process = Arc::new(CrashNotes::new(&[], move |_, note| {
+        written.send(serde_json::from_slice::<CrashNote>(note).unwrap().at_work).unwrap();
+    }));
+    let mut task = notes(&process, 0);
+    task.note.crashes = vec![Crash { from: 1, until: 10, times: 1, due: None }];
+    work(&mut task, 0..1);
+    assert_eq!(writes.recv(), Ok(Some((0, 1))));
+    // The task cannot stop waiting while this lock is held.
+    let is_alone = process.is_alone.lock();
+    std::thread::scope(|scope| {
+        scope.spawn(|| work(&mut task, 1..2));
+        let cleared = writes.recv_timeout(Duration::from_mins(1));
+        drop(is_alone);
+        assert_eq!(cleared, Ok(None));
+    });
+    assert_eq!(writes.recv(), Ok(Some((1, 2))));
+}
+
+#[test]
 fn clean_shutdown_leaves_no_notes() {
     let file = File::default();
     let first = file.process();
