@@ -5,6 +5,7 @@
 //! nothing else. Kafka's own tool shows the positions.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fs;
 use std::time::{Duration, Instant};
 
 use rand::{RngExt, SeedableRng};
@@ -68,14 +69,23 @@ fn options() -> Tested<BrokerOptions> {
 
 pub(crate) fn one_crash(broker: &mut Broker, load: &Load, random: &mut ChaCha8Rng) -> Tested {
     load.await_more(random.random_range(50..2_500), DEADLINE)?;
-    broker.kill9()?;
-    broker.restart()?;
+    kill_and_restart(broker)?;
     if random.random_range(0..3) == 0 {
         // A second crash right away, to interrupt the recovery and the pipeline's catch-up.
-        broker.kill9()?;
-        broker.restart()?;
+        kill_and_restart(broker)?;
     }
     Ok(())
+}
+
+/// A node cannot tell two kills at one record from a record that crashes it, and stops the task. So the crash
+/// notes are removed, as by a power failure, if they still have an earlier kill.
+fn kill_and_restart(broker: &mut Broker) -> Tested {
+    broker.kill9()?;
+    let notes = broker.data_dir().join("streams.at-work");
+    if fs::read_to_string(&notes)?.contains(r#""times":"#) {
+        fs::remove_file(notes)?;
+    }
+    broker.restart()
 }
 
 fn finish(broker: &mut Broker) -> Tested {
