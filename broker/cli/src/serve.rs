@@ -126,7 +126,7 @@ pub struct ServeArgs {
     #[arg(env = "VLTAVA_PEERS", conflicts_with = "join")]
     #[arg(help_heading = "Cluster")]
     peers: Vec<(NodeId, String)>,
-    /// Nodes of a cluster to join; ignored once this node has data.
+    /// Nodes of a cluster to join at the first start.
     #[arg(long, value_name = "HOST:PORT,...", env = "VLTAVA_JOIN", requires = "listen_peers")]
     #[arg(help_heading = "Cluster")]
     join: Option<String>,
