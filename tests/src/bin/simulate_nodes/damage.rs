@@ -45,7 +45,7 @@ pub(crate) const CASES: &[Case] = &[
 const PARTITION: PartitionIndex = PARTITIONS[0];
 const ALL: [usize; 3] = [0, 1, 2];
 /// Long enough for several passes over moves and repairs.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPAIR_TIME: Duration = Duration::from_secs(10);
 
 /// Waits until all replicas have some batches that the consumer has read. Returns the leader and the others.
 fn filled(world: &mut World) -> Result<[usize; 3], String> {
@@ -89,7 +89,7 @@ fn all_damaged(world: &mut World, _: &mut Random) -> Result<(), String> {
     filled(world)?;
     let damaged = [damage(world, 0, 0)?, damage(world, 1, 0)?, damage(world, 2, 0)?];
     ALL.into_iter().try_for_each(|machine| await_found(world, machine))?;
-    world.run_for(PATIENCE)?;
+    world.run_for(REPAIR_TIME)?;
     checks::all_commit(world)?;
     for machine in ALL {
         let replica = operator::replica(world, machine, PARTITION);
@@ -129,7 +129,7 @@ fn damaged_partner(world: &mut World, _: &mut Random) -> Result<(), String> {
     let damaged = damage(world, leader, 0)?;
     world.start(partner);
     await_found(world, leader)?;
-    world.run_for(PATIENCE)?;
+    world.run_for(REPAIR_TIME)?;
     if world.node(partner).is_some() {
         return Err("the empty directory was admitted".to_owned());
     }
@@ -178,7 +178,7 @@ fn blocked_move(world: &mut World, _: &mut Random) -> Result<(), String> {
     let mut client = world.workload();
     let request = async move { operator::request_move(&mut client, PARTITION, &[added]).await };
     world.complete("begin the move", RECOVERY_MAX, request)?;
-    world.run_for(PATIENCE)?;
+    world.run_for(REPAIR_TIME)?;
     reassign(world, PARTITION, &[leader])?;
     checks::all_commit(world)?;
     damaged.flip_value(world, leader);
@@ -228,7 +228,7 @@ fn damaged_controller(world: &mut World, _: &mut Random) -> Result<(), String> {
 fn damaged_group_offsets(world: &mut World, _: &mut Random) -> Result<(), String> {
     let member = groups::commit_offsets(world.workload());
     world.clients.spawn(member);
-    world.run_for(PATIENCE)?;
+    world.run_for(REPAIR_TIME)?;
     let follower = |machine| {
         let replicas = world.node(machine)?.partitions.all().into_iter();
         let offsets = replicas.filter(|it| &*it.tp().topic == OFFSETS_TOPIC);
