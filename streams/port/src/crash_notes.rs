@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! usually                a range of offsets, about every millisecond
-//! after one crash        one record at a time, alone in the process
+//! after one crash        one record at a time, and no other suspected record beside it
 //! after two crashes      nothing: the record fails, and `on_fault` applies
 //! ```
 //!
@@ -444,8 +444,8 @@ impl TaskNotes {
         self.single_step_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Waits until it is this task's turn. It has no note meanwhile, because the record of another task may
-    /// crash the process.
+    /// Waits until it is this task's turn. It clears this note first, because the record of another task may
+    /// crash the process meanwhile.
     fn be_alone(&mut self) {
         if !self.is_alone {
             self.clear();

@@ -87,6 +87,17 @@ fn finished_record_is_not_noted_while_another_runs_alone() {
 }
 
 #[test]
+fn task_is_not_alone_after_its_suspected_records() {
+    let mut task = notes(&File::default().process(), 0);
+    task.note.crashes = vec![Crash { from: 0, until: 10, times: 1, due: None }];
+    work(&mut task, 0..10);
+    assert!(task.is_alone());
+    work(&mut task, 10..11);
+    assert!(!task.is_alone());
+    assert_eq!(task.note.at_work.map(|(from, _)| from), Some(10));
+}
+
+#[test]
 fn finished_record_is_not_noted_while_its_task_waits_to_run_alone() {
     let (written, writes) = std::sync::mpsc::channel();
     let process = Arc::new(CrashNotes::new(&[], move |_, note| {

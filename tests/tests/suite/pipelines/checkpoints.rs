@@ -11,6 +11,7 @@ use vltava_tests::harness::{
     requests, until,
 };
 
+use super::crash::kill_and_restart;
 use super::state::request;
 use crate::suite::PIPELINES_BINARY;
 
@@ -36,8 +37,7 @@ pub(crate) fn restart_replays_only_what_the_checkpoint_lacks() -> Tested {
         let before = files_in(&directory);
         count_all(&broker)?;
         eventually("a new file", || Ok(!files_in(&directory).is_subset(&before)))?;
-        broker.kill9()?;
-        broker.restart()?;
+        kill_and_restart(&mut broker)?;
     }
     await_counts(&broker, count_all(&broker)?)?;
 

@@ -77,9 +77,9 @@ pub(crate) fn one_crash(broker: &mut Broker, load: &Load, random: &mut ChaCha8Rn
     Ok(())
 }
 
-/// A node cannot tell two kills at one record from a record that crashes it, and stops the task. So the crash
-/// notes are removed, as by a power failure, if they still have an earlier kill.
-fn kill_and_restart(broker: &mut Broker) -> Tested {
+/// Two kills at one record look like a fatal record, so this removes crash notes that have an earlier kill.
+/// A power failure would lose them, too.
+pub(super) fn kill_and_restart(broker: &mut Broker) -> Tested {
     broker.kill9()?;
     let notes = broker.data_dir().join("streams.at-work");
     if fs::read_to_string(&notes)?.contains(r#""times":"#) {
